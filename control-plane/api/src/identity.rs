@@ -40,6 +40,9 @@ pub const CERTIFIED_ADDRESSES: &str = "kontiki.io/certified-addresses";
 pub const SOURCE_ADDRESS: &str = "kontiki.io/source-address";
 /// Annotation that marks a TokenRequest as requesting a legacy token for a [`TOKEN_SECRET_TYPE`] Secret.
 pub const LEGACY_TOKEN: &str = "kontiki.io/legacy-token";
+/// The user that reissues legacy tokens after a rotation of the signing key. Admission exempts it, so its
+/// name is [internal](is_internal).
+pub const TOKEN_ROTATION: &str = "system:kontiki:token-rotation";
 /// The `type` of service account token Secrets.
 pub const TOKEN_SECRET_TYPE: &str = "kubernetes.io/service-account-token";
 /// Annotation on a token Secret: the service account's name.

@@ -49,15 +49,8 @@ pub async fn issue(
     let account = read(registry, "serviceaccounts", namespace, name, "").await?;
     let requested = body.get("spec").cloned().unwrap_or_default();
     let is_legacy = meta::annotation(&body, identity::LEGACY_TOKEN).is_some();
-    // In Kubernetes, a legacy token needs no TokenRequest, so admission sees only the write to its Secret.
-    let (body, warnings) = match is_legacy {
-        true => (body, Vec::new()),
-        false => {
-            registry
-                .admit_token_request(&requester.caller, target, with_defaults(body, issuer), options)
-                .await?
-        }
-    };
+    let body = if is_legacy { as_legacy(body, issuer) } else { with_defaults(body, issuer) };
+    let (body, warnings) = registry.admit_token_request(&requester.caller, target, body, options).await?;
     let spec = body.get("spec").cloned().unwrap_or_default();
     let ttl_s = lifetime_s(name, &spec)?;
     let mut about = Kubernetes {
@@ -118,6 +111,13 @@ fn with_defaults(mut body: Value, issuer: &Issuer) -> Value {
             spec["audiences"] = json!(issuer.audiences());
         }
     }
+    body
+}
+
+/// Describes a legacy token as it will be issued, so that a requested lifetime or audience does not satisfy
+/// an admission rule that the token would violate.
+fn as_legacy(mut body: Value, issuer: &Issuer) -> Value {
+    body["spec"] = json!({"boundObjectRef": body["spec"]["boundObjectRef"], "audiences": issuer.audiences()});
     body
 }
 

@@ -193,11 +193,17 @@ async fn token_requests_pass_admission_on_both_transports() {
     let mut node = cluster.as_user("system:node:n1", &["system:nodes"]).await;
     wait_for("the pod's token", async || node.post(&path, &body).await.code == 201).await;
 
-    // Rules for token requests do not stop the token controller.
+    // Rules for token requests apply to legacy tokens too, but do not stop the token controller.
     let secret = json!({"metadata": {"name": "s", "annotations": {identity::ACCOUNT_NAME: "default"}},
         "type": identity::TOKEN_SECRET_TYPE});
     admin.create(&format!("{DEFAULT}/secrets"), &secret).await;
     let legacy = json!({"metadata": {"annotations": {identity::LEGACY_TOKEN: ""}},
-        "spec": {"boundObjectRef": {"apiVersion": "v1", "kind": "Secret", "name": "s"}}});
-    admin.create(&path, &legacy).await;
+        "spec": {"expirationSeconds": 600, "boundObjectRef": {"apiVersion": "v1", "kind": "Secret", "name": "s"}}});
+    let refused = admin.post(&path, &legacy).await.message();
+    assert!(refused.contains("denied request"), "{refused}");
+    for user in ["system:serviceaccount:kube-system:kontiki-serviceaccount-token", identity::TOKEN_ROTATION] {
+        assert!(identity::is_internal(user), "a token webhook or a signing request could claim {user}");
+        let issued = cluster.as_user(user, &["system:masters"]).await.create(&path, &legacy).await;
+        assert!(issued["status"]["expirationTimestamp"].is_null(), "{issued}");
+    }
 }

@@ -15,6 +15,7 @@ pub(super) fn is_exempt(request: &Request<'_>) -> bool {
     let user = request.user();
     let is_state = request.is_for("coordination.k8s.io", "leases") || request.is_for("", "configmaps");
     user.is_server()
+        || request.subresource() == "token" && fills_token_secrets(user)
         || match request.namespace() {
             "kube-system" | "kube-node-lease" => {
                 is_state && is_component(user) || request.is_for("", "secrets") && is_command(user)
@@ -57,6 +58,14 @@ fn is_report(old: &Value, new: &Value) -> bool {
     let fixed = ["/spec", "/metadata/labels", "/metadata/finalizers", "/metadata/ownerReferences"];
     fixed.iter().all(|path| old.pointer(path) == new.pointer(path))
         && annotations.all(|(key, _)| is_reported(key) || before[key] == after[key])
+}
+
+/// Whether the user issues the legacy tokens in Secrets. In Kubernetes, these need no TokenRequest, so
+/// admission sees only the write to the Secret.
+fn fills_token_secrets(caller: &Caller) -> bool {
+    identity::service_account_of(&caller.user) == Some(("kube-system", "kontiki-serviceaccount-token"))
+        || caller.user == identity::TOKEN_ROTATION
+            && caller.groups.iter().any(|group| group == "system:masters")
 }
 
 /// Whether the user is a node, or takes part in joining or removing one.
