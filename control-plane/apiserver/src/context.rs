@@ -5,9 +5,10 @@ use std::{net::IpAddr, sync::Arc};
 use http::HeaderMap;
 use registry::Registry;
 
-use crate::{audit, authn::Identity, lifecycle::Lifecycle, query::Query, request::Attributes};
+use crate::{authn::Identity, lifecycle::Lifecycle, query::Query, request::Attributes};
 
 /// An HTTP request that has been parsed and authenticated.
+#[derive(Clone)]
 pub struct Context {
     /// The registry of API objects.
     pub registry: Registry,
@@ -23,6 +24,4 @@ pub struct Context {
     pub headers: HeaderMap,
     /// The client's address, or `None` for in-memory requests.
     pub remote: Option<IpAddr>,
-    /// Collects the objects for the audit event.
-    pub audit: audit::Objects,
 }

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{context, limits, reply::BoxError};
+use crate::{lifecycle::Lifecycle, limits, reply::BoxError};
 
 /// Returns the request timeout for a `timeout` query parameter. A client can shorten the server's limit but
 /// not extend it.
@@ -35,15 +35,16 @@ pub fn request_timeout(timeout: Option<&str>) -> Result<Duration, Status> {
 /// (invariant C12). A server that stays stale gives up, which frees the request's priority and fairness seat
 /// and lets the client try another server.
 pub async fn retry_read<T, F: Future<Output = Result<T, Status>>>(
-    context: &context::Context,
+    registry: &registry::Registry,
+    lifecycle: &Lifecycle,
     read: impl Fn() -> F,
 ) -> Result<T, Status> {
     let deadline = Instant::now() + limits::READ_WAIT_MAX;
     // The server became stale while the request was queued. Waiting again would block the rest of the queue.
-    if context.registry.readiness().is_stale {
+    if registry.readiness().is_stale {
         return Err(stale());
     }
-    let mut given_up = std::pin::pin!(stays_stale(&context.registry));
+    let mut given_up = std::pin::pin!(stays_stale(registry));
     loop {
         let status = tokio::select! {
             biased;
@@ -53,7 +54,7 @@ pub async fn retry_read<T, F: Future<Output = Result<T, Status>>>(
                 Err(status) => status,
             },
         };
-        if is_final(&status) || Instant::now() >= deadline || context.lifecycle.closing.is_cancelled() {
+        if is_final(&status) || Instant::now() >= deadline || lifecycle.closing.is_cancelled() {
             return Err(status);
         }
         tokio::time::sleep(limits::READ_RETRY).await;

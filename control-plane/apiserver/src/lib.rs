@@ -5,10 +5,9 @@
 //! **Internal to Kontiki:** this crate may change in any release.
 //!
 //! ```text
-//! TCP ─ TLS ─ h1/h2 ─┐                       ┌─ rest ──────┐
-//!                    ├─ handler chain ───────┼─ discovery  ├─ registry::Registry
-//! in-memory pipe ────┘                       ├─ grpc ──────┘
-//!                                            └─ connect ──── node agents (logs, exec, port-forward)
+//! TCP ─ TLS ─ h1/h2 ─┐                 ┌─ rest ─┐           ┌─ registry::Registry
+//!                    ├─ handler chain ─┤        ├─ execute ─┼─ aggregation, discovery
+//! in-memory pipe ────┘                 └─ grpc ─┘           └─ connect ── node agents (logs, exec)
 //! ```
 //!
 //! ```no_run
@@ -26,19 +25,18 @@
 //!
 //! # Request lifecycle
 //!
-//! `server` accepts a connection and identifies its peer. The handler chain then runs these steps exactly
-//! once per request: `authn` authenticates it, `request` parses the method and path into canonical
-//! attributes, `flow_control` assigns seats, and `authz` authorizes the attributes. `rest`, `grpc`, `connect`
-//! or `discovery` executes those same attributes, and `presentation` post-processes the response. The result
-//! is counted in metrics and, if the policy requires, recorded by `audit`.
+//! `server` accepts a connection and identifies its peer. In the handler chain, `request` parses the method
+//! and path into canonical attributes, and `authn` authenticates the user. `execute` then runs every request
+//! of either transport: `flow_control` assigns seats, `authz` authorizes the attributes, and the verb runs on
+//! those same attributes. `rest` and `grpc` only decode and encode. The result is counted in metrics and, if
+//! the policy requires, recorded by `audit`.
 //!
 //! # Invariants
 //!
 //! * Invariant C1: every write passes authentication, authorization and audit once, whether it arrives over
 //!   the network or an in-memory channel.
 //! * Invariant C2: a handler executes exactly the attributes that were authorized. `request::Attributes` is
-//!   built once, and the URL is never parsed again. `filters` asserts both of these invariants before a
-//!   handler runs.
+//!   built once, and the URL is never parsed again. `execute` enforces both of these invariants.
 //! * Invariant S8: every body, stream, queue and wait has a bound in `limits`.
 
 #![allow(
@@ -57,7 +55,7 @@ mod deadline;
 mod dialer;
 mod discovery;
 pub mod endpoint;
-mod filters;
+mod execute;
 mod flow_control;
 mod grpc;
 mod http_proxy;
@@ -68,7 +66,6 @@ mod limits;
 pub mod membership;
 mod metrics;
 mod options;
-mod past;
 pub mod pki;
 mod presentation;
 mod query;
@@ -79,7 +76,6 @@ mod report;
 mod request;
 mod resource_metrics;
 mod rest;
-mod served;
 mod server;
 mod tables;
 mod token_request;

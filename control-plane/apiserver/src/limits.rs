@@ -318,9 +318,6 @@ pub const ESCALATION_STEPS_MAX: usize = 50_000_000;
 /// Number of compared bytes that count as one extra step toward [`ESCALATION_STEPS_MAX`].
 pub const ESCALATION_STEP_BYTES: usize = 64;
 
-/// Minimum interval between reauthorizations of an open watch after authorization changes.
-pub const WATCH_REVIEW_INTERVAL: Duration = Duration::from_secs(5);
-
 /// Timeout for connecting to a node agent.
 pub const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -480,7 +477,7 @@ pub const AGGREGATED_WATCH_LIFETIME: Duration = Duration::from_secs(600);
 /// Maximum size of a reflection request, which holds one name.
 pub const GRPC_REFLECTION_BYTES_MAX: usize = 4096;
 
-/// How often an open watch's token is revalidated.
+/// How often an open watch's token, or the permission for a service's stream, is revalidated.
 pub const REAUTHENTICATION_PERIOD: Duration = Duration::from_secs(60);
 
 /// Maximum size of an extension server's response that is relayed to a plugin. This fits the metrics of

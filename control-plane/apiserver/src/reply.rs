@@ -1,11 +1,14 @@
 //! HTTP response construction: bodies, content types, and the only mapping from [`Status`] to HTTP.
 
+use std::sync::Arc;
+
 use api::Status;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::{HeaderValue, StatusCode, header};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt, BodyStream, Empty, Full, StreamBody, combinators::UnsyncBoxBody};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::deadline::{Timed, expiring};
@@ -82,8 +85,17 @@ pub fn until(deadline: Instant, permit: impl Send + 'static, response: Response)
     })
 }
 
-/// Keeps `permit` until the response's body is dropped.
-pub fn holding(response: Response, permit: impl Send + 'static) -> Response {
+/// Keeps a permit for as long as an upgraded connection, such as an exec session, is open. The response
+/// extensions and the task serving the connection each hold a clone.
+#[derive(Clone, Default)]
+pub struct UpgradeGuard(Arc<Mutex<Option<Box<dyn Send>>>>);
+
+/// Keeps `permit` until the response's body is dropped, or its upgraded connection closes.
+pub fn holding(mut response: Response, permit: impl Send + 'static) -> Response {
+    if let Some(upgrade) = response.extensions_mut().remove::<UpgradeGuard>() {
+        *upgrade.0.lock() = Some(Box::new(permit));
+        return response;
+    }
     response.map(|body| body.inspect_err(move |_| _ = &permit).boxed_unsync())
 }
 

@@ -64,6 +64,22 @@ impl Attributes {
         self.group.is_empty() && self.resource == "serviceaccounts" && self.subresource == "token"
     }
 
+    /// Whether this targets a log, exec, attach, port-forward or proxy subresource.
+    pub fn is_connect(&self) -> bool {
+        matches!(
+            (self.group.as_str(), self.resource.as_str(), self.subresource.as_str()),
+            ("", "pods", "log" | "exec" | "attach" | "portforward" | "proxy")
+                | ("", "services" | "nodes", "proxy")
+        )
+    }
+
+    /// Whether this lists or watches `podaddresses`, a view of pods that is not in the resource catalog.
+    pub fn is_pod_addresses(&self) -> bool {
+        let resource = (self.group.as_str(), self.version.as_str(), self.resource.as_str());
+        resource == ("networking.kontiki.io", "v1", "podaddresses")
+            && matches!(self.verb.as_str(), "list" | "watch")
+    }
+
     /// Whether the request is long-running, such as a watch, log stream or tunnel.
     pub fn is_long_running(&self) -> bool {
         self.verb == "watch"

@@ -22,7 +22,6 @@ use tokio_tungstenite::{
 use tonic::body::Body as RequestBody;
 
 use crate::{
-    audit::UpgradeGuard,
     connect::tunnel,
     context::Context,
     limits,
@@ -103,7 +102,7 @@ pub fn send(
     let accept = HeaderValue::try_from(derive_accept_key(key.as_bytes())).map_err(Status::internal)?;
     let upgrade = hyper::upgrade::on(&mut request);
     let mut response = reply::empty(StatusCode::SWITCHING_PROTOCOLS.as_u16());
-    let upgrade_guard = UpgradeGuard::default();
+    let upgrade_guard = reply::UpgradeGuard::default();
     response.extensions_mut().insert(upgrade_guard.clone());
     let closed = context.lifecycle.closed.clone();
     context.lifecycle.tasks.spawn(async move {

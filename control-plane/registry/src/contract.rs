@@ -174,6 +174,17 @@ pub enum PatchBody {
     },
 }
 
+impl PatchBody {
+    /// Returns the patch document.
+    pub fn value(&self) -> &Value {
+        let (Self::Json(value)
+        | Self::Merge(value)
+        | Self::Strategic(value)
+        | Self::Apply { object: value, .. }) = self;
+        value
+    }
+}
+
 /// Options for list requests.
 #[derive(Clone, Debug, Default)]
 pub struct ListOptions {

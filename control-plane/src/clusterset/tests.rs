@@ -150,8 +150,8 @@ async fn clusters_join_are_refused_leave_and_are_removed() {
     b.join("b", &hub, hub.token().await).await.unwrap();
     let stolen = hub.connect(&b.credential().await);
     call(&stolen, "list", PROFILES, "kontiki-clusterset", Value::Null).await.unwrap();
-    // Open watches are reauthorized as the user who opened them, so a cluster that later joins under the name
-    // `b` must get a different user name.
+    // A cluster that later joins under the name `b` must get a different user name, so that this credential
+    // never has its permissions.
     let binding: RoleBinding = hub.server.client().namespaced("clusterset-b").get("member").await.unwrap();
     let subjects: Vec<String> = binding.subjects.unwrap().into_iter().map(|subject| subject.name).collect();
     assert_eq!(subjects, [format!("system:bootstrap:{}", &b.credential().await[..6])]);

@@ -47,7 +47,7 @@ mod tests {
         (
             "/metrics",
             &[
-                r#"apiserver_request_total{code="200",verb="POST",group="",version="v1",resource="nodes",subresource="",scope="resource"}"#,
+                r#"apiserver_request_total{code="201",verb="POST",group="",version="v1",resource="nodes",subresource="",scope="resource"}"#,
                 r#"apiserver_request_sli_duration_seconds_bucket{le="5.0",verb="LIST",group="",version="",resource="",subresource="",scope="namespace"}"#,
                 "apiserver_request_terminations_total{",
                 "apiserver_client_certificate_expiration_seconds_count ",

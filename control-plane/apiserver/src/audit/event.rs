@@ -94,7 +94,7 @@ impl User {
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectRef {
-    resource: String,
+    pub(super) resource: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) namespace: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -108,7 +108,7 @@ pub struct ObjectRef {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) resource_version: String,
     #[serde(skip_serializing_if = "String::is_empty")]
-    subresource: String,
+    pub(super) subresource: String,
 }
 
 impl ObjectRef {

@@ -1,7 +1,7 @@
 //! Audit logging in upstream's `audit.k8s.io/v1` format, one JSON object per line.
 //!
 //! ```text
-//!         filters --begin--> Entry --complete--> Event --line--> log      a rotated file, see [`log`]
+//!         execute --begin--> Entry --complete--> Event --line--> log      a rotated file, see [`log`]
 //!                              ^                            '--> webhook  sent in batches, see [`webhook`]
 //!             handlers --Objects (only if the policy records them)
 //! ```
@@ -35,7 +35,6 @@ use std::{
 
 use api::Status;
 use http::{HeaderMap, HeaderValue, header};
-use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use serde::{Deserialize, Serialize};
@@ -49,7 +48,7 @@ use self::{
     policy::{Decision, Level, Policy, Stage},
     webhook::{BatchSender, Webhook},
 };
-use crate::{authn::Identity, authz, limits, metrics::Metrics, reply::Response, request::Attributes};
+use crate::{authn::Identity, authz, limits, metrics::Metrics, request::Attributes};
 
 /// The status code recorded when the client disconnects before the response. Proxies log the same code.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
@@ -343,25 +342,15 @@ impl Entry<'_> {
         self.objects.clone()
     }
 
-    /// The effective user, after impersonation.
-    pub fn user(&self) -> &Identity {
-        self.acting.unwrap_or(self.sender)
-    }
-
-    /// The authorization attributes of the request.
-    pub fn attributes(&self) -> &Attributes {
-        self.what
-    }
-
     /// Whether the authorizers have allowed the request.
-    pub fn is_allowed(&self) -> bool {
+    fn is_allowed(&self) -> bool {
         self.authorization.get().is_some_and(authz::Decision::is_allowed)
     }
 
     /// Records the authorization decision, and returns an error unless it allows the request.
     pub fn record_decision(&self, decision: authz::Decision) -> Result<(), Status> {
         assert!(self.authorization.get().is_none(), "C1: a request is authorized once");
-        self.authorization.get_or_init(|| decision).require(self.user(), self.what)
+        self.authorization.get_or_init(|| decision).require(self.acting.unwrap_or(self.sender), self.what)
     }
 
     /// Audits a read of secret data made while serving this request, using the same audit ID.
@@ -384,26 +373,6 @@ impl Entry<'_> {
         self.outcome = Some(outcome);
         self.finish(code);
         self.started.elapsed()
-    }
-
-    /// Records the start of a long-running response. The entry completes when the body or the upgraded
-    /// connection closes.
-    pub fn track_response(self, mut response: Response) -> (Response, Duration) {
-        let (open, took) = self.response_started(response.status().as_u16());
-        let Some(open) = open else { return (response, took) };
-        if let Some(upgrade_guard) = response.extensions_mut().remove::<UpgradeGuard>() {
-            *upgrade_guard.0.lock() = Some(open);
-            return (response, took);
-        }
-        let response = response.map(|body| {
-            body.map_frame(move |frame| {
-                // Capture the guard so that it is dropped with the body.
-                let _ = &open;
-                frame
-            })
-            .boxed_unsync()
-        });
-        (response, took)
     }
 
     /// Records the start of a long-running response with this code. The entry completes when the returned
@@ -481,11 +450,6 @@ impl Drop for Entry<'_> {
         self.finish(code);
     }
 }
-
-/// Keeps the audit entry of an upgraded connection, such as an exec session, open. The response extensions
-/// and the task serving the connection each hold a clone; the entry completes when both are dropped.
-#[derive(Clone, Default)]
-pub struct UpgradeGuard(Arc<Mutex<Option<LongRunningGuard>>>);
 
 /// A guard for a long-running request. Dropping it records the `ResponseComplete` stage.
 pub struct LongRunningGuard {

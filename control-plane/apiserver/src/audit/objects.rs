@@ -6,7 +6,6 @@ use api::{meta, schema::parse_json};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use registry::AuditAnnotations;
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
@@ -34,22 +33,6 @@ struct Pair {
     is_cut: bool,
 }
 
-/// An object decoded only for its identifying metadata.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct ObjectIdentity {
-    metadata: Names,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Names {
-    namespace: Option<String>,
-    name: Option<String>,
-    uid: Option<String>,
-    resource_version: Option<String>,
-}
-
 impl Objects {
     pub(super) fn new(level: Level) -> Self {
         let state = || {
@@ -66,7 +49,7 @@ impl Objects {
 
     /// Records the request object or options. At [`Level::Metadata`], only the identifying metadata is kept.
     pub fn record_request(&self, object: &Value) {
-        let Some(state) = &self.0 else { return };
+        let Some(state) = self.0.as_ref().filter(|_| !object.is_null()) else { return };
         let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
         let mut objects = state.objects.lock();
         objects.named = [
@@ -80,28 +63,11 @@ impl Objects {
         }
     }
 
-    /// Records the request object from JSON. Ignores an empty body.
-    pub fn sent_bytes(&self, object: &Bytes) {
-        let Some(state) = self.0.as_ref().filter(|_| !object.is_empty()) else { return };
-        // Parse errors are ignored here: the request will be rejected, and the rejection is recorded.
-        if state.level >= Level::Request {
-            return self.record_request(&parse_json(object).map(|decoded| decoded.value).unwrap_or_default());
-        }
-        // `Named` holds only strings, so reserved keys have no effect.
-        let ObjectIdentity { metadata } = api::json::trusted::from_slice(object).unwrap_or_default();
-        let Names { namespace, name, uid, resource_version } = metadata;
-        state.objects.lock().named =
-            [namespace, name, uid, resource_version].map(|name: Option<String>| name.unwrap_or_default());
-    }
-
     /// Records the body of a patch request.
-    pub fn record_patch(&self, patch: &[u8]) {
-        let Some(state) = self.0.as_ref().filter(|state| state.level >= Level::Request) else { return };
-        // An apply patch may be YAML.
-        let read = parse_json(patch)
-            .map(|decoded| decoded.value)
-            .or_else(|_| api::yaml::document(patch, api::yaml::Options::default()));
-        state.objects.lock().sent = read.ok().or_else(|| Some(String::from_utf8_lossy(patch).into()));
+    pub fn record_patch(&self, patch: &Value) {
+        if let Some(state) = self.0.as_ref().filter(|state| state.level >= Level::Request) {
+            state.objects.lock().sent = Some(patch.clone());
+        }
     }
 
     /// Records the response object from JSON.
@@ -144,7 +110,14 @@ impl Objects {
         }
         event.request_object.clone_from(&objects.sent);
         event.response_object.clone_from(&objects.response);
-        event.request_object.iter_mut().chain(&mut event.response_object).for_each(redact);
+        // Go by the resource, because a client may omit the kind.
+        if event
+            .object_ref
+            .as_ref()
+            .is_some_and(|of| of.resource == "tokenreviews" || of.subresource == "token")
+        {
+            event.request_object.iter_mut().chain(&mut event.response_object).for_each(redact);
+        }
         if omit_managed_fields {
             event.request_object.iter_mut().chain(&mut event.response_object).for_each(strip);
         }
@@ -157,11 +130,9 @@ impl Objects {
 
 /// Redacts tokens, which any reader of the log could use and which have no audit value.
 fn redact(object: &mut Value) {
-    if matches!(object.get("kind").and_then(Value::as_str), Some("TokenRequest" | "TokenReview")) {
-        for path in ["/spec/token", "/status/token"] {
-            if let Some(token) = object.pointer_mut(path) {
-                *token = "REDACTED".into();
-            }
+    for path in ["/spec/token", "/status/token"] {
+        if let Some(token) = object.pointer_mut(path) {
+            *token = "REDACTED".into();
         }
     }
 }

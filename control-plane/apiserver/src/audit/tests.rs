@@ -92,8 +92,8 @@ async fn objects_are_recorded_only_when_the_policy_wants_them() {
 #[tokio::test]
 async fn a_watch_is_audited_at_start_and_completion() {
     let events = recorded(Options::default(), Method::GET, "/api/v1/secrets?watch=1", |entry| {
-        let (response, _) = entry.track_response(crate::reply::text(200, "x"));
-        drop(response);
+        let (guard, _) = entry.response_started(200);
+        drop(guard);
     })
     .await;
     let stages: Vec<_> = events.iter().map(|event| event["stage"].as_str().unwrap()).collect();

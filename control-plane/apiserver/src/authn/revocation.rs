@@ -40,6 +40,12 @@ struct State {
     departed: Option<BTreeSet<String>>,
 }
 
+impl State {
+    fn has_left(&self, node: &str) -> bool {
+        self.departed.as_ref().is_some_and(|all| all.contains(node))
+    }
+}
+
 /// ConfigMaps by name.
 type ConfigMaps = BTreeMap<String, Protected<Value>>;
 
@@ -68,14 +74,21 @@ impl Revocations {
 
     /// Whether a node has left the cluster.
     pub fn has_left(&self, node: &str) -> bool {
-        self.0.borrow().departed.as_ref().is_some_and(|all| all.contains(node))
+        self.0.borrow().has_left(node)
     }
 
     /// Returns the node name if the identity belongs to a node that has left the cluster, or to a pod that
     /// ran on such a node. Pods are included because the machine also has their tokens.
     pub fn departed_node<'a>(&self, requester: &'a Identity) -> Option<&'a str> {
-        let of_token = || requester.caller.extra.get(NODE_OF_TOKEN)?.first().map(String::as_str);
-        requester.node().or_else(of_token).filter(|node| self.has_left(node))
+        node_of(requester).filter(|node| self.has_left(node))
+    }
+
+    /// Returns a future that resolves when the identity's node has left the cluster, or `None` if the identity
+    /// belongs to no node.
+    pub fn until_departed(&self, requester: &Identity) -> Option<impl Future<Output = ()> + Send + use<>> {
+        let (node, mut changes) = (node_of(requester)?.to_owned(), self.0.subscribe());
+        // The wait fails only once the server has been dropped.
+        Some(async move { _ = changes.wait_for(|state| state.has_left(&node)).await })
     }
 
     /// Returns a future that resolves when an update shows that the certificate is revoked or that its node
@@ -94,9 +107,8 @@ impl Revocations {
         }
     }
 
-    /// Watches the revocation ConfigMaps forever. Calls `on_departure` whenever the set of departed nodes
-    /// changes.
-    pub async fn follow(&self, registry: &Registry, on_departure: impl Fn() + Sync) {
+    /// Watches the revocation ConfigMaps forever.
+    pub async fn follow(&self, registry: &Registry) {
         let certificates = |all: &ConfigMaps| {
             let data: Option<BTreeMap<String, String>> =
                 all.get(revocation::NAME).and_then(|map| api::json::from_value(map["data"].clone()).ok());
@@ -105,7 +117,6 @@ impl Revocations {
         };
         let departed = |all: &ConfigMaps| {
             self.0.send_modify(|state| state.departed = Some(all.keys().cloned().collect()));
-            on_departure();
         };
         let by_name = format!("metadata.name={}", revocation::NAME);
         tokio::join!(
@@ -113,6 +124,11 @@ impl Revocations {
             follow(registry, &DEPARTED_NODES, "", &departed),
         );
     }
+}
+
+/// Returns the node that an identity is, or that its pod runs on.
+fn node_of(requester: &Identity) -> Option<&str> {
+    requester.node().or_else(|| requester.caller.extra.get(NODE_OF_TOKEN)?.first().map(String::as_str))
 }
 
 fn is_known(state: &State) -> bool {

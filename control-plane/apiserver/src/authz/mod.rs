@@ -91,7 +91,6 @@ pub struct Authorizer {
     policy: Arc<RwLock<rbac::Policy>>,
     chain: Arc<ArcSwap<Chain>>,
     graph: Arc<node_graph::Graph>,
-    changes: watch::Sender<()>,
     /// The number of RBAC resources whose watch was lost and has not resynced yet.
     behind: watch::Sender<usize>,
     revocations: Revocations,
@@ -106,7 +105,6 @@ impl Authorizer {
             policy: Arc::default(),
             chain: Arc::default(),
             graph: Arc::default(),
-            changes: watch::Sender::new(()),
             behind: watch::Sender::new(0),
             revocations,
         }
@@ -115,7 +113,6 @@ impl Authorizer {
     /// Replaces the authorizer chain.
     pub fn set_chain(&self, chain: Chain) {
         self.chain.store(Arc::new(chain));
-        self.changes.send_replace(());
     }
 
     /// Applies an edited configuration file. On error, the current chain stays in effect.
@@ -197,11 +194,6 @@ impl Authorizer {
         self.chain.load().0.iter().all(|step| matches!(step, Step::Node | Step::Rbac))
     }
 
-    /// Subscribes to changes of roles, bindings and the authorizer chain.
-    pub fn changes(&self) -> watch::Receiver<()> {
-        self.changes.subscribe()
-    }
-
     /// Whether the RBAC policy may be stale because a watch was lost.
     pub(crate) fn is_behind(&self) -> bool {
         *self.behind.borrow() > 0
@@ -219,11 +211,6 @@ impl Authorizer {
         _ = self.behind.subscribe().wait_for(|behind| *behind == 0).await;
     }
 
-    /// Triggers reauthorization of all open watches.
-    pub fn review_streams(&self) {
-        self.changes.send_replace(());
-    }
-
     /// Calls `read_fn` with read access to the RBAC policy.
     pub fn read<T>(&self, read_fn: impl FnOnce(&rbac::Policy) -> T) -> T {
         read_fn(&self.policy.read())
@@ -231,7 +218,6 @@ impl Authorizer {
 
     fn change(&self, apply: impl FnOnce(&mut rbac::Policy)) {
         apply(&mut self.policy.write());
-        self.changes.send_replace(());
     }
 }
 

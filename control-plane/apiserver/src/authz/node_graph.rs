@@ -1,7 +1,7 @@
 //! The references from pods to other objects, for the Node authorizer.
 //!
-//! A node lists and watches each ConfigMap and Secret that its pods use, and every RBAC change reauthorizes
-//! those watches. Parsing pods would dominate the cost of each decision, so their references are cached. The
+//! A node lists and watches each ConfigMap and Secret that its pods use, and every event of those watches is
+//! authorized. Parsing pods would dominate the cost of each decision, so their references are cached. The
 //! watch cache remains the source of truth: an entry is valid only while the pod is on the node and its
 //! revision matches the entry's.
 

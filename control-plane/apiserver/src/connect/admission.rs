@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::{
     context::Context,
+    execute::Authorized,
     query::{self, Query},
 };
 
@@ -47,12 +48,10 @@ impl Admitted {
 }
 
 /// Runs admission for a connect request.
-pub async fn admit(context: &Context) -> Result<Admitted, Status> {
+pub async fn admit(authorized: &Authorized<'_>, context: &Context) -> Result<Admitted, Status> {
     let what = &context.what;
     let options = options(&what.resource, &what.subresource, &context.query, &what.rest)?;
-    let audit = context.audit.annotations();
-    let mut options =
-        context.registry.admit_connect(&context.requester.caller, &what.target(), options, audit).await?;
+    let mut options = authorized.connect(options).await?;
     // A patch may clear a field by setting it to null.
     if let Some(fields) = options.as_object_mut() {
         fields.retain(|_, value| !value.is_null());

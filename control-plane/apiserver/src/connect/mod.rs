@@ -19,21 +19,12 @@ use http::Request;
 use tonic::body::Body as RequestBody;
 
 use self::node::NodeClient;
-use crate::{authz::Authorizer, context::Context, reply::Reply, request::Attributes};
-
-/// Whether the request is for a log, exec, attach, port-forward or proxy subresource.
-pub fn handles(what: &Attributes) -> bool {
-    matches!(
-        (what.group.as_str(), what.resource.as_str(), what.subresource.as_str()),
-        ("", "pods", "log" | "exec" | "attach" | "portforward" | "proxy")
-            | ("", "services" | "nodes", "proxy")
-    )
-}
+use crate::{context::Context, execute::Authorized, reply::Reply};
 
 /// Routes a request to the handler for its subresource.
 pub async fn dispatch(
     nodes: &NodeClient,
-    authorizer: &Authorizer,
+    authorized: &Authorized<'_>,
     context: &Context,
     request: Request<RequestBody>,
 ) -> Reply {
@@ -41,17 +32,17 @@ pub async fn dispatch(
     match (what.resource.as_str(), what.subresource.as_str()) {
         ("pods", "log") => pod::log(nodes, context, request).await,
         ("pods", "exec" | "attach" | "portforward") => {
-            require_create(authorizer, context).await?;
-            let options = admission::admit(context).await?;
+            authorized.require_create().await?;
+            let options = admission::admit(authorized, context).await?;
             pod::stream(nodes, context, &options, request).await
         }
         ("pods" | "services", "proxy") => {
             // As in Kubernetes, a protocol upgrade that is proxied to an application is authorized as a read
             // if it uses GET.
             if context.what.verb != "get" && tunnel::is_upgrade(request.headers()) {
-                require_create(authorizer, context).await?;
+                authorized.require_create().await?;
             }
-            let path = admission::admit(context).await?.encoded_path(&what.rest);
+            let path = admission::admit(authorized, context).await?.encoded_path(&what.rest);
             match what.resource.as_str() {
                 "pods" => proxy::pod(nodes, context, &path, request).await,
                 _ => proxy::service(nodes, context, &path, request).await,
@@ -61,19 +52,11 @@ pub async fn dispatch(
             // Ordinary requests to the node agent, such as metrics scrapes, are reads. A protocol upgrade can
             // run commands, so it requires the `create` verb.
             if tunnel::is_upgrade(request.headers()) {
-                require_create(authorizer, context).await?;
+                authorized.require_create().await?;
             }
-            let path = admission::admit(context).await?.encoded_path(&what.rest);
+            let path = admission::admit(authorized, context).await?.encoded_path(&what.rest);
             proxy::node(nodes, context, &path, request).await
         }
         _ => Err(Status::no_such_resource()),
     }
-}
-
-/// Requires the `create` verb regardless of the HTTP method: a WebSocket opens with GET, but running a
-/// command is not a read.
-async fn require_create(authorizer: &Authorizer, context: &Context) -> Result<(), Status> {
-    let mut what = context.what.clone();
-    what.verb = "create".into();
-    authorizer.require(&context.requester, &what).await
 }

@@ -11,7 +11,6 @@ use tonic::body::Body as RequestBody;
 
 use super::{forwarding, node};
 use crate::{
-    audit::UpgradeGuard,
     context::Context,
     limits,
     reply::{self, Body, BoxError, Reply},
@@ -73,7 +72,7 @@ pub async fn join_if_upgraded(
     let backend = hyper::upgrade::on(&mut backend_response);
     let mut response = reply::empty(101);
     *response.headers_mut() = backend_response.headers().clone();
-    let upgrade_guard = UpgradeGuard::default();
+    let upgrade_guard = reply::UpgradeGuard::default();
     response.extensions_mut().insert(upgrade_guard.clone());
     let closed = context.lifecycle.closed.clone();
     context.lifecycle.tasks.spawn(async move {

@@ -226,7 +226,7 @@ mod tests {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::{Options, audit, authn::Identity, query::Query, request, server::HandlerChain};
+    use crate::{Options, authn::Identity, query::Query, request, server::HandlerChain};
 
     #[tokio::test]
     async fn documents_are_generated_in_turns() {
@@ -244,7 +244,6 @@ mod tests {
             query,
             headers: http::HeaderMap::new(),
             remote: None,
-            audit: audit::Objects::default(),
         };
         // Paused time does not advance during a blocking task, so only a request that waits can time out.
         tokio::time::pause();

@@ -6,7 +6,7 @@ use api::{
 };
 use bytes::Bytes;
 use proto::objects as wire;
-use registry::{FieldValidation, WriteOptions};
+use registry::WriteOptions;
 use serde_json::Value;
 use tonic::{
     Code,
@@ -85,16 +85,17 @@ pub fn target(
     Ok(Target { scope: scope(of, namespace)?, name, subresource })
 }
 
-/// Builds write options. The field manager defaults to the user name.
-pub fn options(dry_run: bool, field_manager: String, fence: Option<wire::Fence>, user: &str) -> WriteOptions {
+/// Builds write options. The field manager defaults to the user name. `kind` names the options in errors.
+pub fn options(
+    kind: &str,
+    dry_run: bool,
+    field_manager: String,
+    fence: Option<wire::Fence>,
+    user: &str,
+) -> Result<WriteOptions, Status> {
+    crate::rest::options::check_field_manager(&field_manager, kind)?;
     let field_manager = if field_manager.is_empty() { user.to_owned() } else { field_manager };
-    WriteOptions {
-        dry_run,
-        field_manager,
-        field_validation: FieldValidation::Warn,
-        fence: fence.map(self::fence),
-        ..WriteOptions::default()
-    }
+    Ok(WriteOptions { dry_run, field_manager, fence: fence.map(self::fence), ..WriteOptions::default() })
 }
 
 fn fence(fence: wire::Fence) -> Fence {

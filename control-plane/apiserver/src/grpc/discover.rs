@@ -10,7 +10,12 @@ use registry::{Conversion, Resource};
 use serde_json::Value;
 
 use super::Call;
-use crate::{aggregation, discovery::groups, request::Attributes};
+use crate::{
+    aggregation,
+    discovery::groups,
+    execute::{Output, Route},
+    request::Attributes,
+};
 
 /// The non-resource URL used to authorize and audit the call.
 pub const PATH: &str = "/apis";
@@ -19,14 +24,18 @@ pub const PATH: &str = "/apis";
 /// which works like an ETag.
 pub async fn discover(call: &Call, request: wire::DiscoverRequest) -> Result<wire::DiscoverResponse, Status> {
     let what = Attributes::of_path(&Method::GET, PATH);
-    let action = async {
+    let action = |route| async move {
+        // Unlike REST discovery, this needs a quorum: a stale response could mislead the garbage collector.
+        if matches!(route, Route::Path { is_current: false, .. }) {
+            call.handler.registry.definitions_current().await?;
+        }
         aggregation::catch_up(&call.handler.aggregator).await;
         let discovery = collect(call);
         // A client that discovers a custom resource must also see its CRD as `Established`.
         call.handler.registry.definitions_settled().await;
-        Ok(discovery)
+        Ok(Output::new(200, discovery))
     };
-    let discovery = Box::pin(call.perform(&what, |_| action)).await?;
+    let (discovery, _) = Box::pin(call.execute(&what, action)).await?;
     if discovery.tag == request.tag {
         return Ok(wire::DiscoverResponse { tag: request.tag, ..wire::DiscoverResponse::default() });
     }

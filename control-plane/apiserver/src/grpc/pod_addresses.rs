@@ -6,19 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use api::{GroupVersionResource, Status, objects::Scope};
+use api::Status;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::request::Attributes;
-
-/// Whether the request lists or watches `podaddresses`, a virtual resource that is not in the registry's
-/// resource catalog.
-pub fn is_requested(what: &Attributes) -> bool {
-    let resource = (what.group.as_str(), what.version.as_str(), what.resource.as_str());
-    resource == ("networking.kontiki.io", "v1", "podaddresses")
-        && matches!(what.verb.as_str(), "list" | "watch")
-}
 
 /// The projection that a list or watch applies to each object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,20 +24,17 @@ pub enum View {
 }
 
 impl View {
-    /// Returns the view for a request and the stored collection to read from.
-    pub fn of(what: &Attributes, metadata_only: bool) -> Result<(Self, Scope), Status> {
-        if !is_requested(what) {
-            return Ok((if metadata_only { Self::Metadata } else { Self::Whole }, what.scope()));
+    /// Returns the view for a request.
+    pub fn of(what: &Attributes, metadata_only: bool) -> Result<Self, Status> {
+        if !what.is_pod_addresses() {
+            return Ok(if metadata_only { Self::Metadata } else { Self::Whole });
         }
         if !what.field_selector.is_empty() {
             // Reject field selectors, because the set of matching pods would reveal the values of hidden
             // fields.
             return Err(Status::bad_request("podaddresses cannot be selected by fields"));
         }
-        Ok((
-            Self::PodAddresses,
-            Scope { resource: GroupVersionResource::new("", "v1", "pods"), ..what.scope() },
-        ))
+        Ok(Self::PodAddresses)
     }
 
     /// Applies the projection to a stored object.

@@ -6,13 +6,14 @@ use fair_share::Permit;
 use futures::{StreamExt as _, stream::BoxStream};
 use http::Method;
 use proto::objects as wire;
-use registry::{AuditAnnotations, ListOptions, Listed};
+use registry::{ListOptions, Listed};
 
-use super::{Call, aggregated, convert, pod_addresses::View};
+use super::{Call, aggregated, convert, pod_addresses::View, resource};
 use crate::{
-    aggregation::{self, ExtensionServer},
+    aggregation,
     deadline::expiring,
-    inflight, limits,
+    execute::{List, Output, Route},
+    limits,
     query::Query,
     request::{self, Attributes},
     resource_metrics,
@@ -25,21 +26,15 @@ type Chunks = BoxStream<'static, Result<wire::ListChunk, tonic::Status>>;
 pub async fn get(call: &Call, request: wire::GetRequest) -> Result<Bytes, Status> {
     let wire::GetRequest { resource, namespace, name, subresource, resource_version } = request;
     let what = Attributes::of("get", &convert::target(resource, namespace, name, subresource)?);
-    let target = what.target();
-    let (what, target, version, handler) = (&what, &target, resource_version.as_str(), &call.handler);
-    call.exchange(what, &Bytes::new(), move |_, server| async move {
-        match server {
-            Some(server) => aggregated::get(call, server, what, version).await,
-            None if what.group == resource_metrics::GROUP => {
-                Box::pin(resource_metrics::read(&handler.resource_metrics, what)).await
-            }
-            None => {
-                let json = handler.registry.get(target, version).await?;
-                handler.authorizer.confirm_get(&call.requester, what).await.map(|()| json)
-            }
-        }
-    })
-    .await
+    let (what, version) = (&what, resource_version.as_str());
+    let get = |route| async move {
+        let json = match route {
+            Route::Extension(server) => aggregated::get(call, server, what, version).await?,
+            route => self::resource(route, what)?.get(version).await?,
+        };
+        Ok(Output::new(200, json))
+    };
+    Ok(call.execute(what, get).await?.0)
 }
 
 /// Reads a path that is not backed by the store: resource metrics, or an extension server's API.
@@ -53,20 +48,27 @@ pub async fn path(call: &Call, sent: &str) -> Result<Bytes, Status> {
     let (path, query) = sent.split_once('?').unwrap_or((sent, ""));
     let what =
         request::parse(&Method::GET, path, &Query::parse(query)).map_err(|_| Status::no_such_resource())?;
-    let (what, handler) = (&what, &call.handler);
-    let action = move |_: AuditAnnotations, server: Option<ExtensionServer>| async move {
-        match server {
-            _ if what.is_long_running() => {
-                Err(Status::bad_request("long-running requests are not supported by Read"))
+    let what = &what;
+    let read = |route| async move {
+        let json = match route {
+            Route::Extension(_) if what.is_long_running() => {
+                return Err(Status::bad_request("long-running requests are not supported by Read"));
             }
-            Some(to) => aggregation::get(&handler.aggregator, &call.requester, &to.backend, sent).await,
-            None if what.group == resource_metrics::GROUP => {
-                resource_metrics::read(&handler.resource_metrics, what).await
+            Route::Extension(to) => {
+                aggregation::get(&call.handler.aggregator, &call.requester, &to.backend, sent).await?
             }
-            None => Err(Status::bad_request("use Get or List to read stored objects")),
-        }
+            route => match (resource(route, what)?, what.group.as_str(), what.verb.as_str()) {
+                (metrics, resource_metrics::GROUP, "get") => metrics.get("").await?,
+                (metrics, resource_metrics::GROUP, "list") => resource_metrics::encode_list(
+                    what,
+                    &metrics.list(&ListOptions::default()).await?.listed.items,
+                )?,
+                _ => return Err(Status::bad_request("use Get or List to read stored objects")),
+            },
+        };
+        Ok(Output::new(200, json))
     };
-    Box::pin(call.exchange(what, &Bytes::new(), action)).await
+    Ok(Box::pin(call.execute(what, read)).await?.0)
 }
 
 /// Lists objects. Chunks are built lazily as the client reads them, and share their objects with the cache.
@@ -81,31 +83,24 @@ pub async fn list(call: &Call, request: wire::ListRequest) -> Result<Chunks, Sta
         resource_version: request.resource_version,
         resource_version_match: request.resource_version_match,
     };
-    let metadata_only = request.metadata_only;
-    let (view, scope) = View::of(&what, metadata_only)?;
-    let (what, scope, options, handler) = (&what, &scope, &options, &call.handler);
-    call.perform(what, move |server| async move {
-        let listed = match server {
-            Some(server) => {
+    let (what, options, metadata_only) = (&what, &options, request.metadata_only);
+    let list = |route| async move {
+        let view = View::of(what, metadata_only)?;
+        let (chunks, memory) = match route {
+            Route::Extension(server) => {
                 let (head, items) = aggregated::list(call, server, what, options, metadata_only).await?;
                 let memory =
-                    handler.inflight.hold_list(&call.requester, items.iter().map(Bytes::len).sum())?;
-                return Ok(holding(chunks(head, items.into_iter()), memory));
+                    call.handler.inflight.hold_list(&call.requester, items.iter().map(Bytes::len).sum())?;
+                (chunks(head, items.into_iter()), memory)
             }
-            None if what.group == resource_metrics::GROUP => {
-                let items = Box::pin(resource_metrics::list_metrics(&handler.resource_metrics, what)).await?;
-                Listed { revision: 0, continue_token: String::new(), remaining: None, items }
-            }
-            None => {
-                let converter = inflight::converter(&handler.registry, scope);
-                let _reading = handler.inflight.enter_list(&call.requester, options, converter).await?;
-                handler.registry.list(scope, options).await?
+            route => {
+                let List { listed, memory, .. } = resource(route, what)?.list(options).await?;
+                (stored_chunks(listed, view), memory)
             }
         };
-        let memory = handler.inflight.hold_list(&call.requester, inflight::unshared_bytes(&listed.items))?;
-        Ok::<_, Status>(holding(stored_chunks(listed, view), memory))
-    })
-    .await
+        Ok(Output::new(200, holding(chunks, memory)))
+    };
+    Ok(call.execute(what, list).await?.0)
 }
 
 /// Keeps `memory` until the chunks have been read, or until the request timeout.

@@ -8,7 +8,7 @@ use tonic_reflection::server::Builder;
 use tower::ServiceExt as _;
 
 use super::{Call, discover, into_response};
-use crate::{limits, reply::Response, request::Attributes};
+use crate::{execute::Output, limits, reply::Response, request::Attributes};
 
 /// Whether `path` belongs to the gRPC reflection service.
 pub fn handles(path: &str) -> bool {
@@ -18,7 +18,7 @@ pub fn handles(path: &str) -> bool {
 /// Serves a stream of reflection requests, authorized and audited like discovery.
 pub async fn serve(call: &Call, request: Request<Body>) -> Result<Response, Status> {
     let what = Attributes::of_path(&Method::GET, discover::PATH);
-    call.perform(&what, |_| std::future::ready(Ok(()))).await?;
+    call.execute(&what, |_| std::future::ready(Ok(Output::new(200, ())))).await?;
     let builder = Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
     let bytes_max = limits::GRPC_REFLECTION_BYTES_MAX;
     let outcome = if request.uri().path().starts_with("/grpc.reflection.v1alpha.") {

@@ -12,7 +12,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use api::{Reason, Status};
+use api::Status;
 use bytes::Bytes;
 use futures::{
     FutureExt as _, Stream, StreamExt as _,
@@ -25,12 +25,11 @@ use tokio::sync::SemaphorePermit;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::Streaming;
 
-use super::{Call, aggregated, convert, pod_addresses::View};
+use super::{Call, aggregated, convert, pod_addresses::View, resource};
 use crate::{
-    aggregation::ExtensionServer,
+    execute::{Output, Route},
     limits,
     request::Attributes,
-    rest::{GaugeGuard, Review},
 };
 
 /// Serves one client's watches, multiplexed over a single gRPC stream.
@@ -140,7 +139,7 @@ enum Source {
 
 struct OpenWatch {
     source: Source,
-    /// Resolves when the watch is stopped or no longer authorized. Dropping it completes the watch's audit
+    /// Resolves when the watch is stopped or its credentials are revoked. Dropping it completes the watch's audit
     /// entry.
     end: BoxFuture<'static, Option<Status>>,
 }
@@ -243,25 +242,6 @@ async fn open(
             BuildHasherDefault::<DefaultHasher>::default().hash_one(&call.requester.caller.user),
         ),
     };
-    let metadata_only = start.metadata_only;
-    let (view, scope) = View::of(&what, metadata_only)?;
-    let review = Review::new(call.handler.authorizer.clone(), call.requester.clone(), what.clone());
-    let watch = {
-        let (call, what, scope, options, review) = (&*call, &what, &scope, &options, &review);
-        move |server: Option<ExtensionServer>| async move {
-            let bytes = options.label_selector.len() + options.field_selector.len() + what.namespace.len();
-            let slot = call.handler.inflight.enter_watch(&call.requester, bytes)?;
-            let source = match server {
-                Some(server) => {
-                    Source::Aggregated(aggregated::watch(call, server, what, options, metadata_only).await?)
-                }
-                None => {
-                    Source::Stored(review.guard(call.handler.registry.watch(scope, options).await?), view)
-                }
-            };
-            Ok::<_, Status>((source, slot))
-        }
-    };
     let turn =
         stop.run_until_cancelled(wait_for_turn(&call, &what.resource, &options.resource_version)).await;
     // Do not start a watch on a stale server (invariant C7). The server was up to date when the gRPC stream
@@ -270,21 +250,37 @@ async fn open(
     if call.handler.authorizer.is_behind() || call.handler.registry.readiness().is_stale {
         return Err(Status::unavailable("this server is not up to date"));
     }
-    let ((source, slot), record) = call.start_long_running(&what, watch).await?;
-    drop(turn);
-    let held = (record.map(Box::new), GaugeGuard::new(call.handler.watches.clone()), slot);
-    let lapsed = match call.sent.credentials.clone() {
-        Some(credentials) => credentials
-            .until_invalid(call.handler.authenticator.clone(), call.handler.authorizer.clone())
-            .boxed(),
-        None => std::future::pending().boxed(),
+    let Call { handler, requester, sent } = &*call;
+    if let Some(credentials) = &sent.credentials
+        && let Err(status) = Box::pin(credentials.check(&handler.authenticator, &handler.authorizer)).await
+    {
+        handler.executor.audit_refusal(
+            sent.sender.as_ref().unwrap_or(requester),
+            &what,
+            &sent.origin,
+            &status,
+        );
+        return Err(status);
+    }
+    let (call, what, metadata_only) = (&*call, &what, start.metadata_only);
+    let watch = |route| async move {
+        let view = View::of(what, metadata_only)?;
+        let source = match route {
+            Route::Extension(server) => {
+                Source::Aggregated(aggregated::watch(call, server, what, &options, metadata_only).await?)
+            }
+            route => Source::Stored(resource(route, what)?.watch(options, false).await?, view),
+        };
+        Ok(Output::new(200, source))
     };
+    let (source, held) = call.execute(what, watch).await?;
+    drop(turn);
+    let revoked = handler.executor.until_revoked(requester, sent.credentials.as_ref());
     let closing = call.handler.lifecycle.closing.clone();
     let end = async move {
         let status = tokio::select! {
             () = stop.cancelled() => closing.is_cancelled().then(ended_by_server),
-            status = lapsed => Some(status),
-            () = review.refused() => Some(Status::failure(Reason::Forbidden, "permission to watch was revoked")),
+            status = revoked => Some(status),
         };
         drop(held);
         status

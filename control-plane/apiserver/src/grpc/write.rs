@@ -1,18 +1,16 @@
 //! The gRPC write verbs: create, update, patch, delete, deletecollection, and batches of the first four.
 
-use api::{Status, objects::Target};
+use api::Status;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use proto::objects as wire;
-use registry::{Deleted, ListOptions, PatchBody, WriteOptions};
+use proto::objects::{self as wire, patch_request::Type};
+use registry::{ListOptions, PatchBody, WriteOptions};
 
-use super::{Call, aggregated, convert};
+use super::{Call, aggregated, convert, resource};
 use crate::{
-    authz::{escalation, upsert},
-    inflight, limits,
+    execute::{Output, Route, Write},
+    limits,
     request::Attributes,
-    rest::review,
-    token_request,
 };
 
 /// Creates an object, posts to a subresource, evaluates a review, or issues a token.
@@ -22,58 +20,9 @@ pub async fn create(call: &Call, request: wire::CreateRequest) -> Result<Bytes, 
     // A new object takes its name from the body.
     let name = if subresource.is_empty() { String::new() } else { name };
     let what = Attributes::of("create", &convert::target(resource, namespace, name, subresource)?);
-    let target = what.target();
-    let options = convert::options(dry_run, field_manager, fence, &call.requester.caller.user);
-    let handler = &call.handler;
-    call.exchange(&what, &body, |audit, server| async {
-        if let Some(server) = server {
-            return aggregated::write(call, server, &what, None, &body, &options).await;
-        }
-        let guard = escalation::guard(&handler.authorizer, &call.requester, &target);
-        let options = WriteOptions { audit, guard, ..options };
-        let body = convert::body(&body)?;
-        if what.is_token_request() {
-            return token(call, &target, body, &options).await;
-        }
-        let row = handler.registry.catalog().get(&target.scope.resource).cloned();
-        if let Some(row) = row.filter(|row| review::is_review(row) && target.subresource.is_empty()) {
-            let response = review::evaluate(
-                &handler.authenticator,
-                &handler.authorizer,
-                &call.requester,
-                &target.scope.namespace,
-                &row,
-                body,
-            )
-            .await?;
-            return serde_json::to_vec(&response).map(Bytes::from).map_err(Status::internal);
-        }
-        let remote = call.sent.origin.remote.map(|remote| remote.ip());
-        let node = call.requester.with_source_address(&what.resource, remote);
-        let requester = node.as_ref().unwrap_or(&call.requester);
-        Ok(handler.registry.create(&requester.caller, &target, body, &options).await?.json)
-    })
-    .await
-}
-
-async fn token(
-    call: &Call,
-    target: &Target,
-    body: serde_json::Value,
-    options: &WriteOptions,
-) -> Result<Bytes, Status> {
-    let issuer = call.handler.authenticator.issuer().ok_or_else(Status::no_such_resource)?;
-    let (response, _warnings) = token_request::issue(
-        &call.handler.registry,
-        &call.handler.authorizer,
-        issuer,
-        &call.requester,
-        target,
-        body,
-        options,
-    )
-    .await?;
-    serde_json::to_vec(&response).map(Bytes::from).map_err(Status::internal)
+    let options =
+        convert::options("CreateOptions", dry_run, field_manager, fence, &call.requester.caller.user);
+    write(call, &what, None, &body, options).await
 }
 
 /// Replaces an object or a subresource.
@@ -81,60 +30,79 @@ pub async fn update(call: &Call, request: wire::UpdateRequest) -> Result<Bytes, 
     let wire::UpdateRequest { resource, namespace, name, subresource, body, dry_run, field_manager, fence } =
         request;
     let what = Attributes::of("update", &convert::target(resource, namespace, name, subresource)?);
-    let target = what.target();
-    let options = convert::options(dry_run, field_manager, fence, &call.requester.caller.user);
-    let handler = &call.handler;
-    call.exchange(&what, &body, |audit, server| async {
-        if let Some(server) = server {
-            return aggregated::write(call, server, &what, None, &body, &options).await;
-        }
-        let guard = escalation::guard(&handler.authorizer, &call.requester, &target);
-        let options = WriteOptions { audit, guard, ..options };
-        let row = handler.registry.catalog().get(&target.scope.resource).cloned();
-        if row.is_some_and(|row| row.create_on_update()) {
-            upsert::check(&handler.authorizer, &call.requester, &target).await?;
-        }
-        let body = convert::body(&body)?;
-        Ok(handler.registry.update(&call.requester.caller, &target, body, &options).await?.json)
-    })
-    .await
+    let options =
+        convert::options("UpdateOptions", dry_run, field_manager, fence, &call.requester.caller.user);
+    write(call, &what, None, &body, options).await
 }
 
 /// Patches an object or a subresource.
 pub async fn patch(call: &Call, request: wire::PatchRequest) -> Result<Bytes, Status> {
-    let (kind, force) = (request.r#type(), request.force);
-    let wire::PatchRequest {
-        resource,
-        namespace,
-        name,
-        subresource,
-        dry_run,
-        field_manager,
-        fence,
-        body,
-        ..
-    } = request;
-    let what = Attributes::of("patch", &convert::target(resource, namespace, name, subresource)?);
-    let target = what.target();
-    let options = convert::options(dry_run, field_manager, fence, &call.requester.caller.user);
-    let handler = &call.handler;
-    call.exchange(&what, &body, |audit, server| async {
-        if let Some(server) = server {
-            return aggregated::write(call, server, &what, Some((kind, force)), &body, &options).await;
-        }
-        let guard = escalation::guard(&handler.authorizer, &call.requester, &target);
-        let options = WriteOptions { audit, guard, ..options };
-        let patch = read_patch(kind, force, &body)?;
-        if matches!(patch, PatchBody::Apply { .. }) {
-            upsert::check(&handler.authorizer, &call.requester, &target).await?;
-        }
-        Ok(handler.registry.patch(&call.requester.caller, &target, patch, &options).await?.json)
-    })
-    .await
+    let (patch, user) = ((request.r#type(), request.force), &call.requester.caller.user);
+    let target = convert::target(request.resource, request.namespace, request.name, request.subresource)?;
+    let options =
+        convert::options("PatchOptions", request.dry_run, request.field_manager, request.fence, user);
+    write(call, &Attributes::of("patch", &target), Some(patch), &request.body, options).await
 }
 
-fn read_patch(kind: wire::patch_request::Type, force: bool, body: &Bytes) -> Result<PatchBody, Status> {
-    use wire::patch_request::Type;
+/// Deletes one object.
+pub async fn delete(call: &Call, request: wire::DeleteRequest) -> Result<Bytes, Status> {
+    let wire::DeleteRequest { resource, namespace, name, options: body, fence } = request;
+    let what = Attributes::of("delete", &convert::target(resource, namespace, name, String::new())?);
+    let options = convert::options("DeleteOptions", false, String::new(), fence, &call.requester.caller.user);
+    write(call, &what, None, &body, options).await
+}
+
+/// Deletes all objects that match the selectors.
+pub async fn delete_collection(call: &Call, request: wire::DeleteCollectionRequest) -> Result<Bytes, Status> {
+    let (scope, user) = (convert::scope(request.resource, request.namespace)?, &call.requester.caller.user);
+    let what =
+        Attributes::of_many("deletecollection", &scope, &request.field_selector, &request.label_selector);
+    let options = convert::options("DeleteOptions", false, String::new(), request.fence, user);
+    write(call, &what, None, &request.options, options).await
+}
+
+/// Executes a write. `patch` holds the patch type and the force flag. Invalid options are reported after
+/// authorization, like an invalid body.
+async fn write(
+    call: &Call,
+    what: &Attributes,
+    patch: Option<(Type, bool)>,
+    body: &Bytes,
+    options: Result<WriteOptions, Status>,
+) -> Result<Bytes, Status> {
+    let write = |route| async move {
+        registry::offload::report_size(body.len()).await;
+        let options = options?;
+        let authorized = match route {
+            Route::Extension(server) => {
+                let json = aggregated::write(call, server, what, patch, body, &options).await?;
+                return Ok(Output::new(if what.verb == "create" { 201 } else { 200 }, json));
+            }
+            route => resource(route, what)?,
+        };
+        let write = match (what.verb.as_str(), patch) {
+            (_, Some((kind, force))) => Write::Patch(read_patch(kind, force, body)?),
+            ("create", _) => Write::Create(convert::body(body)?),
+            ("update", _) => Write::Update(convert::body(body)?),
+            ("delete", _) => Write::Delete(convert::delete_options(body)?),
+            _ => {
+                let selection = ListOptions {
+                    label_selector: what.label_selector.clone(),
+                    field_selector: what.field_selector.clone(),
+                    ..ListOptions::default()
+                };
+                authorized.delete_collection(&selection, convert::delete_options(body)?, options).await?;
+                let done = Status::success(&authorized.row().group_resource(), "", "");
+                return Ok(Output::new(200, convert::json(&done).into()));
+            }
+        };
+        let written = authorized.write(write, options).await?;
+        Ok(Output::new(written.code, written.json))
+    };
+    Ok(call.execute(what, write).await?.0)
+}
+
+fn read_patch(kind: Type, force: bool, body: &Bytes) -> Result<PatchBody, Status> {
     let value = || convert::tree(body);
     if body.len() > limits::BODY_BYTES_MAX {
         convert::body(body)?;
@@ -146,55 +114,6 @@ fn read_patch(kind: wire::patch_request::Type, force: bool, body: &Bytes) -> Res
         Type::Apply => PatchBody::Apply { object: value()?, force },
         Type::Unspecified => return Err(Status::bad_request("the request does not specify a patch type")),
     })
-}
-
-/// Deletes one object.
-pub async fn delete(call: &Call, request: wire::DeleteRequest) -> Result<Bytes, Status> {
-    let wire::DeleteRequest { resource, namespace, name, options: body, fence } = request;
-    let what = Attributes::of("delete", &convert::target(resource, namespace, name, String::new())?);
-    let target = what.target();
-    let options = convert::options(false, String::new(), fence, &call.requester.caller.user);
-    call.exchange(&what, &body, |audit, server| async {
-        if let Some(server) = server {
-            return aggregated::write(call, server, &what, None, &body, &options).await;
-        }
-        let options = WriteOptions { audit, ..options };
-        let delete_options = convert::delete_options(&body)?;
-        let registry = &call.handler.registry;
-        match registry.delete(&call.requester.caller, &target, delete_options, &options).await?.deleted {
-            Deleted::Gone(status) => Ok(convert::json(&status).into()),
-            Deleted::Removed(json) | Deleted::Terminating(json) => Ok(json),
-        }
-    })
-    .await
-}
-
-/// Deletes all objects that match the selectors.
-pub async fn delete_collection(call: &Call, request: wire::DeleteCollectionRequest) -> Result<Bytes, Status> {
-    let requested = convert::scope(request.resource, request.namespace)?;
-    let what =
-        Attributes::of_many("deletecollection", &requested, &request.field_selector, &request.label_selector);
-    let scope = what.scope();
-    let options = convert::options(false, String::new(), request.fence, &call.requester.caller.user);
-    let selection = ListOptions {
-        label_selector: request.label_selector,
-        field_selector: request.field_selector,
-        ..ListOptions::default()
-    };
-    call.exchange(&what, &request.options, |audit, server| async {
-        if let Some(server) = server {
-            return aggregated::write(call, server, &what, None, &request.options, &options).await;
-        }
-        let options = WriteOptions { audit, ..options };
-        let body = convert::delete_options(&request.options)?;
-        let registry = &call.handler.registry;
-        let converter = inflight::converter(registry, &scope);
-        let _reading = call.handler.inflight.enter_list(&call.requester, &selection, converter).await?;
-        registry.delete_collection(&call.requester.caller, &scope, &selection, body, &options).await?;
-        let done = Status::success(&scope.resource.group_resource(), "", "");
-        Ok(convert::json(&done).into())
-    })
-    .await
 }
 
 /// Runs a batch of writes concurrently, so that the store can commit them together. Results are in request

@@ -75,12 +75,8 @@ pub async fn list_metrics(metrics: &ResourceMetrics, what: &Attributes) -> Resul
     Ok(metrics_of(metrics, what, &found).await)
 }
 
-/// Serves a get or list as JSON, for non-REST callers.
-pub async fn read(metrics: &ResourceMetrics, what: &Attributes) -> Result<Bytes, Status> {
-    if what.verb == "get" {
-        return Ok(get_metrics(metrics, what).await?.json.bytes());
-    }
-    let items = list_metrics(metrics, what).await?;
+/// Encodes the result of [`list_metrics`] as one JSON document.
+pub fn encode_list(what: &Attributes, items: &[Arc<Encoded>]) -> Result<Bytes, Status> {
     let texts: Result<Vec<Box<RawValue>>, _> =
         items.iter().map(|item| api::json::trusted::from_slice(&item.json.bytes())).collect();
     let kind = if what.resource == "nodes" { "NodeMetricsList" } else { "PodMetricsList" };

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     context::Context,
+    execute::List,
     limits,
     reply::{self, BoxError, Reply, Response},
 };
@@ -26,11 +27,17 @@ pub(super) async fn respond(
     context: &Context,
     row: &Resource,
     wanted: Representation,
-    listed: Listed,
+    List { listed, warnings, memory }: List,
 ) -> Reply {
-    if context.audit.records_response() {
-        record(context, row, &listed);
-    }
+    let mut response = encode(context, row, wanted, listed).await?;
+    reply::warn(&mut response, &warnings);
+    Ok(match memory {
+        Some(memory) => reply::holding(response, memory),
+        None => response,
+    })
+}
+
+async fn encode(context: &Context, row: &Resource, wanted: Representation, listed: Listed) -> Reply {
     if wanted.encoding == Encoding::Protobuf {
         return in_protobuf(row, wanted, listed).await;
     }
@@ -48,20 +55,6 @@ pub(super) async fn respond(
     }
     let rest = std::iter::once(first).chain(std::iter::from_fn(move || pieces.next_frame()));
     Ok(reply::stream(reply::JSON, stream::iter(rest.map(Ok::<_, BoxError>))))
-}
-
-/// Adds the list to the audit event, unless it is too large.
-fn record(context: &Context, row: &Resource, listed: &Listed) {
-    if listed.items.iter().map(|item| item.json.len()).sum::<usize>() > limits::AUDIT_EVENT_BYTES_MAX {
-        return context.audit.omit_response();
-    }
-    let decode =
-        |item: &Arc<Encoded>| -> Option<Value> { api::json::trusted::from_slice(&item.json.bytes()).ok() };
-    let items: Vec<Value> = listed.items.iter().filter_map(decode).collect();
-    let metadata = json!({"resourceVersion": listed.revision.to_string()});
-    let head =
-        json!({"kind": row.list_kind, "apiVersion": row.api_version(), "metadata": metadata, "items": items});
-    context.audit.record_response_value(head);
 }
 
 fn metadata(listed: &Listed) -> Value {

@@ -1,71 +1,76 @@
-//! REST handlers. Each converts an authorized request into one registry call, and its result into a response.
+//! REST handlers. Each decodes an authorized request for one verb of [`Authorized`], and encodes the result.
 
 pub mod body;
 pub mod cbor;
-mod components;
 mod form;
 mod frames;
 mod list;
-mod metrics;
 pub mod negotiate;
 mod object;
 pub mod options;
 mod protobuf_items;
-mod read;
-pub mod review;
 mod watch;
 mod write;
 
 pub use object::refusal;
-pub use watch::{GaugeGuard, Review};
 
 use std::sync::Arc;
 
 use api::Status;
 use http::{Method, Request};
-use prometheus_client::metrics::gauge::Gauge;
 use registry::Resource;
 use tonic::body::Body as RequestBody;
 
 use self::frames::Frames;
 use crate::{
-    authn::Authenticator,
-    authz::Authorizer,
     connect::{self, node::NodeClient},
     context::Context,
+    execute::Authorized,
     inflight::Inflight,
     reply::{self, Reply},
-    resource_metrics::ResourceMetrics,
-    served,
 };
 
-/// The state that REST handlers need, besides the registry.
+/// The state that REST handlers share.
 pub struct Handler {
-    /// Serves TokenReviews and TokenRequests.
-    pub authenticator: Arc<Authenticator>,
-    /// Serves access reviews, checks for escalation, and reauthorizes open watches.
-    pub authorizer: Authorizer,
     /// Connects to nodes for logs, exec and proxy requests.
     pub nodes: Arc<NodeClient>,
-    /// Serves `metrics.k8s.io`.
-    pub resource_metrics: Arc<ResourceMetrics>,
-    /// Limits the number of open watches.
+    /// Limits the memory of request bodies that are being read.
     pub inflight: Arc<Inflight>,
-    /// Counts the open watches.
-    pub watches: Gauge,
     /// Encoded watch events shared among watchers.
     pub frames: Arc<Frames>,
 }
 
-/// Executes a request for a resource.
-pub async fn dispatch(handler: &Handler, context: &Context, request: Request<RequestBody>) -> Reply {
-    let what = &context.what;
-    let row = served::find(&context.registry, what).await?;
-    if connect::handles(what) {
-        return connect::dispatch(&handler.nodes, &handler.authorizer, context, request).await;
+/// Serves a request for a resource.
+pub async fn dispatch(
+    handler: &Handler,
+    authorized: &Authorized<'_>,
+    context: &Context,
+    request: Request<RequestBody>,
+) -> Reply {
+    let row = authorized.row();
+    if context.what.is_connect() {
+        return connect::dispatch(&handler.nodes, authorized, context, request).await;
     }
-    let mut response = execute(handler, context, &row, request).await?;
-    if let Some(why) = deprecation(&row) {
+    if request.method() == Method::HEAD {
+        // As upstream, HEAD is not supported on resources. Clients use GET.
+        return Err(Status::method_not_allowed(&row.group_resource(), "head"));
+    }
+    let wanted = object::negotiate_representation(context, row)?;
+    let mut response = match context.what.verb.as_str() {
+        "get" => {
+            let json = authorized.get(context.query.get("resourceVersion").unwrap_or_default()).await?;
+            object::respond(context, row, wanted, 200, json)
+        }
+        "list" => {
+            list::respond(context, row, wanted, authorized.list(&options::list(&context.query)?).await?).await
+        }
+        "watch" => watch::watch(handler, authorized, context, wanted, request).await,
+        "deletecollection" => {
+            write::delete_collection(handler, authorized, context, wanted, request.into_body()).await
+        }
+        _ => write::write(handler, authorized, context, wanted, request.into_body()).await,
+    }?;
+    if let Some(why) = deprecation(row) {
         reply::warn(&mut response, &[why.to_owned()]);
     }
     Ok(response)
@@ -82,26 +87,3 @@ const DEPRECATED: [(&str, &str); 2] = [
     ("ComponentStatus", "v1 ComponentStatus is deprecated in v1.19+"),
     ("Endpoints", "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
 ];
-
-async fn execute(
-    handler: &Handler,
-    context: &Context,
-    row: &Resource,
-    request: Request<RequestBody>,
-) -> Reply {
-    if request.method() == Method::HEAD {
-        // As upstream, HEAD is not supported on resources. Clients use GET.
-        return Err(Status::method_not_allowed(&row.group_resource(), "head"));
-    }
-    match context.what.verb.as_str() {
-        "get" => read::get(handler, context, row).await,
-        "list" => read::list(handler, context, row).await,
-        "watch" => watch::watch(handler, context, row, request).await,
-        "create" => write::create(handler, context, row, request.into_body()).await,
-        "update" => write::update(handler, context, row, request.into_body()).await,
-        "patch" => write::patch(handler, context, row, request.into_body()).await,
-        "delete" => write::delete(handler, context, row, request.into_body()).await,
-        "deletecollection" => write::delete_collection(handler, context, row, request.into_body()).await,
-        verb => Err(Status::method_not_allowed(&row.group_resource(), verb)),
-    }
-}

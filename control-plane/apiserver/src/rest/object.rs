@@ -67,7 +67,6 @@ pub(super) fn respond(
     code: u16,
     object: Bytes,
 ) -> Reply {
-    context.audit.record_response(&object);
     if wanted.shape == Shape::Object {
         return write(code, wanted.encoding, &object);
     }
@@ -111,11 +110,6 @@ pub(super) fn write(code: u16, encoding: Encoding, json: &[u8]) -> Reply {
             reply::bytes(code, protobuf::MEDIA_TYPE, encoder.body(json).map_err(Status::internal)?)
         }
     })
-}
-
-/// Builds a response from a JSON value in the given encoding.
-pub(super) fn encode(code: u16, encoding: Encoding, value: &Value) -> Reply {
-    write(code, encoding, &serde_json::to_vec(value).map_err(Status::internal)?)
 }
 
 /// Builds an error response in the client's preferred encoding, falling back to JSON.

@@ -140,19 +140,22 @@ pub fn write(query: &Query, headers: &HeaderMap, kind: &str) -> Result<WriteOpti
     };
     let field_manager = match query.get("fieldManager").unwrap_or_default() {
         "" => manager_of_agent(headers),
-        given if given.len() > FIELD_MANAGER_BYTES_MAX => {
-            return Err(invalid(kind, Cause::too_long("fieldManager", FIELD_MANAGER_BYTES_MAX)));
-        }
-        given if given.chars().any(char::is_control) => {
-            return Err(invalid(
-                kind,
-                Cause::invalid("fieldManager", &given.into(), "should only contain printable characters"),
-            ));
-        }
-        given => given.to_owned(),
+        given => check_field_manager(given, kind).map(|()| given.to_owned())?,
     };
     let fence = fence(headers)?;
     Ok(WriteOptions { dry_run, field_manager, field_validation, fence, ..WriteOptions::default() })
+}
+
+/// Validates a field manager that a client has named in options of this `kind`.
+pub fn check_field_manager(name: &str, kind: &str) -> Result<(), Status> {
+    if name.len() > FIELD_MANAGER_BYTES_MAX {
+        return Err(invalid(kind, Cause::too_long("fieldManager", FIELD_MANAGER_BYTES_MAX)));
+    }
+    if name.chars().any(char::is_control) {
+        let why = "should only contain printable characters";
+        return Err(invalid(kind, Cause::invalid("fieldManager", &name.into(), why)));
+    }
+    Ok(())
 }
 
 /// Parses the header that carries a leader's fencing token. An invalid token fails the write, because

@@ -4,16 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use api::{GroupVersionKind, Status, protobuf};
 use bytes::{BufMut, Bytes, BytesMut};
-use futures::{
-    FutureExt as _, Stream, StreamExt,
-    future::{OptionFuture, poll_immediate},
-    stream,
-};
+use futures::{FutureExt as _, Stream, StreamExt, future::poll_immediate, stream};
 use http::Request;
-use registry::{Event, EventKind, ListOptions, Resource, WatchStream};
+use registry::{Event, EventKind, Resource, WatchStream};
 use serde_json::json;
-use tokio::sync::watch;
-use tokio_util::task::AbortOnDropHandle;
 use tonic::body::Body as RequestBody;
 
 use super::{
@@ -24,13 +18,10 @@ use super::{
     object, options,
 };
 use crate::{
-    authn::Identity,
-    authz::Authorizer,
     context::Context,
-    credentials::Credentials,
+    execute::Authorized,
     limits,
     reply::{self, BoxError, Reply},
-    request::Attributes,
     tables::IncludeObject,
     websocket,
 };
@@ -38,46 +29,29 @@ use crate::{
 /// Starts a watch.
 pub async fn watch(
     handler: &Handler,
+    authorized: &Authorized<'_>,
     context: &Context,
-    row: &Resource,
+    wanted: Representation,
     request: Request<RequestBody>,
 ) -> Reply {
-    let wanted = object::negotiate_representation(context, row)?;
+    let row = authorized.row();
     if wanted.encoding == Encoding::Yaml {
         return Err(negotiate::not_acceptable(object::offer(context, row), ";stream=watch"));
     }
-    let options::Watch { mut options, from_now } = options::watch(&context.query)?;
+    let options::Watch { options, from_now } = options::watch(&context.query)?;
     let lifetime = lifetime(context)?;
     let mut writer =
         Writer::new(Arc::clone(&handler.frames), context, row, wanted, options.send_initial_events)?;
-    let slot = handler.inflight.enter_watch(&context.requester, context.query.encode().len())?;
-    let review = Review::new(handler.authorizer.clone(), context.requester.clone(), context.what.clone());
-    if from_now {
-        let one =
-            ListOptions { limit: 1, resource_version: options.resource_version, ..ListOptions::default() };
-        let listed = context.registry.list(&context.what.scope(), &one).await?;
-        options.resource_version = listed.revision.to_string();
-    }
-    let events = review.guard(context.registry.watch(&context.what.scope(), &options).await?);
-    let gauge = GaugeGuard::new(handler.watches.clone());
-    let closing = context.lifecycle.closing.clone();
-    let lapsed = request.extensions().get::<Arc<Credentials>>().cloned().map(|credentials| {
-        // Recheck the credentials in a separate task, because the stream is polled only while the client
-        // reads. Otherwise, a client could pause until its token has expired, then read all queued events
-        // before the check completes.
-        let lapsed = credentials.until_invalid(handler.authenticator.clone(), handler.authorizer.clone());
-        AbortOnDropHandle::new(tokio::spawn(lapsed))
-    });
+    let events = authorized.watch(options, from_now).await?;
+    let (closing, revoked) = (context.lifecycle.closing.clone(), authorized.until_revoked());
     // Always end the watch without an error event, so that client-go resumes it, using its latest bearer
     // token, instead of relisting.
     let end = only_when_woken(async move {
         tokio::select! {
             () = tokio::time::sleep(lifetime) => {}
             () = closing.cancelled() => {}
-            () = review.refused() => {}
-            Some(_) = OptionFuture::from(lapsed) => {}
+            _ = revoked => {}
         }
-        drop((gauge, slot));
     });
     if websocket::is_wanted(&context.headers) {
         let protocol =
@@ -115,73 +89,6 @@ fn lifetime(context: &Context) -> Result<Duration, Status> {
     }
     let spread = uuid::Uuid::new_v4().as_u128() % u128::from(limits::WATCH_TIMEOUT_S);
     Ok(Duration::from_secs(limits::WATCH_TIMEOUT_S + u64::try_from(spread).unwrap_or(0)))
-}
-
-/// A guard that counts an open watch in a gauge.
-pub struct GaugeGuard(prometheus_client::metrics::gauge::Gauge);
-
-impl GaugeGuard {
-    /// Increments the gauge until the guard is dropped.
-    pub fn new(gauge: prometheus_client::metrics::gauge::Gauge) -> Self {
-        gauge.inc();
-        Self(gauge)
-    }
-}
-
-impl Drop for GaugeGuard {
-    fn drop(&mut self) {
-        self.0.dec();
-    }
-}
-
-/// Reauthorizes an open stream when the authorization rules change.
-#[derive(Clone)]
-pub struct Review {
-    authorizer: Authorizer,
-    changes: watch::Receiver<()>,
-    requester: Identity,
-    what: Attributes,
-}
-
-impl Review {
-    /// Subscribes to changes of the authorization rules. Call this before opening the watch, which can take
-    /// seconds, so that no change is missed.
-    pub fn new(authorizer: Authorizer, requester: Identity, what: Attributes) -> Self {
-        Self { changes: authorizer.changes(), authorizer, requester, what }
-    }
-
-    /// Authorizes each Secret or ConfigMap that is sent to a node. A node loses access when its last pod that
-    /// uses the object is deleted, which changes no authorization rule.
-    pub fn guard(&self, events: WatchStream) -> WatchStream {
-        if self.requester.node().is_none() || !matches!(self.what.resource.as_str(), "secrets" | "configmaps")
-        {
-            return events;
-        }
-        let checked =
-            stream::try_unfold((events, Box::new(self.clone())), |(mut events, review)| async move {
-                let Some(event) = events.next().await.transpose()? else { return Ok::<_, Status>(None) };
-                if event.object.is_some() {
-                    Box::pin(review.authorizer.require(&review.requester, &review.what)).await?;
-                }
-                Ok(Some((event, (events, review))))
-            });
-        Box::pin(checked)
-    }
-
-    /// Resolves once a change to the authorization rules revokes the user's access.
-    pub async fn refused(&self) {
-        let mut changes = self.changes.clone();
-        // `self` holds the authorizer, so the sender is never dropped.
-        while changes.changed().await.is_ok() {
-            if !Box::pin(self.authorizer.authorize(&self.requester, &self.what)).await.is_allowed() {
-                return;
-            }
-            // Sleep after the check, not before it. This future is polled only while the client reads, so a
-            // client that had paused could otherwise use the delay to read events queued after it lost
-            // access.
-            tokio::time::sleep(limits::WATCH_REVIEW_INTERVAL).await;
-        }
-    }
 }
 
 /// Batches ready events into frames of bounded size. A client that stops reading pins only one frame per

@@ -1,96 +1,75 @@
 //! The REST write verbs: create, update, patch, delete and deletecollection.
 
-use api::{GroupVersionKind, Status, meta, status::Cause};
-use registry::{Deleted, FieldValidation, PatchBody, Resource, WriteOptions, Written};
+use api::{GroupVersionKind, Status, status::Cause};
+use bytes::Bytes;
+use registry::{FieldValidation, PatchBody, Resource, WriteOptions};
 use serde_json::Value;
 use tonic::body::Body as RequestBody;
 
-use super::{Handler, body, list, object, options, review};
+use super::{Handler, body, list, negotiate::Representation, object, options};
 use crate::{
-    authz::{escalation, upsert},
     context::Context,
-    inflight,
+    execute::{self, Authorized, Write},
     reply::{self, Reply},
 };
 
-/// Creates an object, posts to a subresource, or evaluates a review.
-pub async fn create(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
-    let wanted = object::negotiate_representation(context, row)?;
-    let mut options = write_options(context, "CreateOptions")?;
-    let decoded = decode(handler, context, row, incoming, &mut options).await?;
-    if review::is_review(row) {
-        let response = review::evaluate(
-            &handler.authenticator,
-            &handler.authorizer,
-            &context.requester,
-            &context.what.namespace,
-            row,
-            decoded.value,
-        )
-        .await?;
-        record(context, &response);
-        return object::encode(201, wanted.encoding, &response);
-    }
-    if context.what.is_token_request() {
-        let (issued, warnings) = review::token(handler, context, decoded.value, &options).await?;
-        record(context, &issued);
-        let mut response = object::encode(201, wanted.encoding, &issued)?;
-        reply::warn(&mut response, &[decoded.warnings, warnings].concat());
-        return Ok(response);
-    }
-    let target = context.what.target();
-    options.guard = escalation::guard(&handler.authorizer, &context.requester, &target);
-    let registry = &context.registry;
-    let written = registry.create(&context.requester.caller, &target, decoded.value, &options).await?;
-    finish(context, row, wanted, 201, written, decoded.warnings)
+/// Serves a write to one object or subresource.
+pub async fn write(
+    handler: &Handler,
+    authorized: &Authorized<'_>,
+    context: &Context,
+    wanted: Representation,
+    incoming: RequestBody,
+) -> Reply {
+    let (row, verb) = (authorized.row(), context.what.verb.as_str());
+    let kind = match verb {
+        "create" => "CreateOptions",
+        "update" => "UpdateOptions",
+        "patch" => "PatchOptions",
+        "delete" => "DeleteOptions",
+        _ => return Err(Status::method_not_allowed(&row.group_resource(), verb)),
+    };
+    let mut options = options::write(&context.query, &context.headers, kind)?;
+    let bytes = body::read(&handler.inflight, &context.requester, incoming).await?;
+    let (write, mut warnings) = match verb {
+        "create" => {
+            decode(context, row, bytes, &mut options).map(|d| (Write::Create(d.value), d.warnings))?
+        }
+        "update" => {
+            decode(context, row, bytes, &mut options).map(|d| (Write::Update(d.value), d.warnings))?
+        }
+        "patch" => {
+            let media = body::media(&context.headers);
+            let (media, bytes) = body::without_cbor(&media, bytes)?;
+            let (patch, warnings) = read_patch(context, row, media, &bytes, &options)?;
+            (Write::Patch(patch), warnings)
+        }
+        _ => (Write::Delete(delete_options(context, &bytes)?), Vec::new()),
+    };
+    let written = authorized.write(write, options).await?;
+    let mut response = object::respond(context, row, wanted, written.code, written.json)?;
+    warnings.extend(written.warnings);
+    reply::warn(&mut response, &warnings);
+    Ok(response)
 }
 
-/// Replaces an object or a subresource.
-pub async fn update(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
-    let wanted = object::negotiate_representation(context, row)?;
-    let mut options = write_options(context, "UpdateOptions")?;
-    let decoded = decode(handler, context, row, incoming, &mut options).await?;
-    let target = context.what.target();
-    let named = meta::name(&decoded.value);
-    if !named.is_empty() && named != target.name {
-        let message =
-            format!("the name of the object ({named}) does not match the name on the URL ({})", target.name);
-        return Err(Status::bad_request(message));
+/// Deletes all objects that match the selectors.
+pub async fn delete_collection(
+    handler: &Handler,
+    authorized: &Authorized<'_>,
+    context: &Context,
+    wanted: Representation,
+    incoming: RequestBody,
+) -> Reply {
+    let options = options::write(&context.query, &context.headers, "DeleteOptions")?;
+    let body = delete_options(context, &body::read(&handler.inflight, &context.requester, incoming).await?)?;
+    let (row, selection) = (authorized.row(), options::list(&context.query)?);
+    if let Some(deleted) = authorized.delete_collection(&selection, body, options).await? {
+        return list::respond(context, row, wanted, deleted).await;
     }
-    let authorizer = &handler.authorizer;
-    if row.create_on_update() {
-        upsert::check(authorizer, &context.requester, &target).await?;
-    }
-    options.guard = escalation::guard(authorizer, &context.requester, &target);
-    let written =
-        context.registry.update(&context.requester.caller, &target, decoded.value, &options).await?;
-    let code = if written.created { 201 } else { 200 };
-    finish(context, row, wanted, code, written, decoded.warnings)
-}
-
-/// Patches an object or a subresource.
-pub async fn patch(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
-    let wanted = object::negotiate_representation(context, row)?;
-    let mut options = write_options(context, "PatchOptions")?;
-    let media = body::media(&context.headers);
-    let (media, bytes) =
-        body::without_cbor(&media, body::read(&handler.inflight, &context.requester, incoming).await?)?;
-    context.audit.record_patch(&bytes);
-    let (patch, warnings) = read_patch(context, row, media, &bytes, &options)?;
-    let target = context.what.target();
-    let authorizer = &handler.authorizer;
-    if matches!(patch, PatchBody::Apply { .. }) {
-        upsert::check(authorizer, &context.requester, &target).await?;
-    }
-    options.guard = escalation::guard(authorizer, &context.requester, &target);
-    let written = context.registry.patch(&context.requester.caller, &target, patch, &options).await?;
-    let code = if written.created { 201 } else { 200 };
-    finish(context, row, wanted, code, written, warnings)
-}
-
-fn write_options(context: &Context, kind: &str) -> Result<WriteOptions, Status> {
-    let requested = options::write(&context.query, &context.headers, kind)?;
-    Ok(WriteOptions { audit: context.audit.annotations(), ..requested })
+    // The API also allows a `Status` instead of the deleted objects.
+    let done = Status::success(&row.group_resource(), "", "");
+    object::write(200, wanted.encoding, &serde_json::to_vec(&done).map_err(Status::internal)?)
 }
 
 fn read_patch(
@@ -139,129 +118,35 @@ fn invalid_options(cause: Cause) -> Status {
     Status::invalid("meta.k8s.io", "PatchOptions", "", vec![cause])
 }
 
-/// Deletes one object.
-pub async fn delete(handler: &Handler, context: &Context, row: &Resource, incoming: RequestBody) -> Reply {
-    let wanted = object::negotiate_representation(context, row)?;
-    let (delete_options, options) = delete_options(handler, context, incoming).await?;
-    // For compatibility with old clients, upstream returns 202 only if the deletion waits for dependents.
-    let waits = delete_options.get("propagationPolicy").is_some_and(|policy| policy == "Foreground")
-        || delete_options.get("orphanDependents") == Some(&Value::Bool(false));
-    let registry = &context.registry;
-    let target = context.what.target();
-    let deletion = registry.delete(&context.requester.caller, &target, delete_options, &options).await?;
-    let mut response = match deletion.deleted {
-        Deleted::Gone(status) => {
-            object::write(200, wanted.encoding, &serde_json::to_vec(&status).map_err(Status::internal)?)
-        }
-        Deleted::Removed(json) => object::respond(context, row, wanted, 200, json),
-        Deleted::Terminating(json) => {
-            object::respond(context, row, wanted, if waits { 202 } else { 200 }, json)
-        }
-    }?;
-    reply::warn(&mut response, &deletion.warnings);
-    Ok(response)
-}
-
-/// Deletes all objects that match the selectors.
-pub async fn delete_collection(
-    handler: &Handler,
-    context: &Context,
-    row: &Resource,
-    incoming: RequestBody,
-) -> Reply {
-    let wanted = object::negotiate_representation(context, row)?;
-    let (delete_options, options) = delete_options(handler, context, incoming).await?;
-    let selection = options::list(&context.query)?;
-    let (registry, scope) = (&context.registry, context.what.scope());
-    let caller = &context.requester.caller;
-    let converter = inflight::converter(registry, &scope);
-    let reading = handler.inflight.enter_list(&context.requester, &selection, converter).await?;
-    let deleted = registry.delete_collection(caller, &scope, &selection, delete_options, &options).await?;
-    let bytes = deleted.items.iter().map(|item| item.json.len()).sum();
-    let Ok(memory) = handler.inflight.hold_list(&context.requester, bytes) else {
-        // The objects are already deleted, so the request cannot be refused. The API also allows a `Status`.
-        let done = Status::success(&row.group_resource(), "", "");
-        return object::write(200, wanted.encoding, &serde_json::to_vec(&done).map_err(Status::internal)?);
-    };
-    drop(reading);
-    let response = list::respond(context, row, wanted, deleted).await?;
-    Ok(match memory {
-        Some(memory) => reply::holding(response, memory),
-        None => response,
-    })
-}
-
-async fn delete_options(
-    handler: &Handler,
-    context: &Context,
-    incoming: RequestBody,
-) -> Result<(Value, WriteOptions), Status> {
-    let mut write = write_options(context, "DeleteOptions")?;
-    let bytes = body::read(&handler.inflight, &context.requester, incoming).await?;
-    let body = match bytes.is_empty() {
-        true => None,
-        false => {
-            let kind = GroupVersionKind::new("", "v1", "DeleteOptions");
-            Some(body::decode(&context.headers, &kind, &bytes, FieldValidation::Ignore)?.value)
-        }
-    };
-    if let Some(body) = &body {
-        context.audit.record_request(body);
-        let kind = body.get("kind").and_then(Value::as_str).unwrap_or("DeleteOptions");
-        if !body.is_object() || kind != "DeleteOptions" {
-            return Err(Status::bad_request(format!(
-                "decoded object cannot be converted to DeleteOptions: {kind}"
-            )));
-        }
-        let dry = body.get("dryRun").and_then(Value::as_array).is_some_and(|d| d.iter().any(|v| v == "All"));
-        write.dry_run |= dry;
+fn delete_options(context: &Context, bytes: &[u8]) -> Result<Value, Status> {
+    if bytes.is_empty() {
+        return options::delete(&context.query, None);
     }
-    Ok((options::delete(&context.query, body)?, write))
+    let kind = GroupVersionKind::new("", "v1", "DeleteOptions");
+    let decoded = body::decode(&context.headers, &kind, bytes, FieldValidation::Ignore)?;
+    if !decoded.value.is_object() {
+        return Err(body::decode_error(&kind, "a JSON object is expected", bytes));
+    }
+    options::delete(&context.query, Some(decoded.value))
 }
 
-async fn decode(
-    handler: &Handler,
+fn decode(
     context: &Context,
     row: &Resource,
-    incoming: RequestBody,
+    bytes: Bytes,
     options: &mut WriteOptions,
 ) -> Result<body::Decoded, Status> {
-    let bytes = body::read(&handler.inflight, &context.requester, incoming).await?;
+    if bytes.is_empty() && (execute::is_review(row) || context.what.is_token_request()) {
+        return Ok(serde_json::json!({}).into());
+    }
     let kind = row.subresource(&context.what.subresource).map_or_else(|| row.gvk(), |sub| sub.kind.clone());
-    let decoded = if bytes.is_empty() && (review::is_review(row) || context.what.is_token_request()) {
-        serde_json::json!({}).into()
-    } else {
-        let decoded = body::decode(&context.headers, &kind, &bytes, options.field_validation)?;
-        body::is_kind(&kind, &decoded.value)?;
-        decoded
-    };
+    let decoded = body::decode(&context.headers, &kind, &bytes, options.field_validation)?;
+    body::is_kind(&kind, &decoded.value)?;
     if decoded.is_checked {
         options.field_validation = FieldValidation::Ignore;
     }
     if !decoded.value.is_object() {
         return Err(body::decode_error(&kind, "a JSON object is expected", &bytes));
     }
-    context.audit.record_request(&decoded.value);
     Ok(decoded)
-}
-
-/// Adds a review or token response to the audit event.
-fn record(context: &Context, response: &Value) {
-    if context.audit.records_response() {
-        context.audit.record_response_value(response.clone());
-    }
-}
-
-fn finish(
-    context: &Context,
-    row: &Resource,
-    wanted: super::negotiate::Representation,
-    code: u16,
-    written: Written,
-    mut warnings: Vec<String>,
-) -> Reply {
-    let mut response = object::respond(context, row, wanted, code, written.json)?;
-    warnings.extend(written.warnings);
-    reply::warn(&mut response, &warnings);
-    Ok(response)
 }

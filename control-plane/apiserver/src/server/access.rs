@@ -27,7 +27,6 @@ use crate::{
     limits,
     reply::{self, Body, BoxError},
     request::Attributes,
-    rest::Review,
 };
 
 /// A verb on a resource, in RBAC terms. An empty namespace or name means all.
@@ -106,12 +105,17 @@ impl Access {
         .boxed()
     }
 
-    /// Resolves once a change to the authorization rules forbids the action. Call this before
-    /// [`Access::require`], so that no change is missed.
+    /// Authorizes the action once a minute, and resolves when it is no longer allowed.
     pub fn until_forbidden(&self, caller: &Caller, action: Action<'_>) -> BoxFuture<'static, ()> {
         let Ok(chain) = self.chain() else { return std::future::ready(()).boxed() };
-        let review = Review::new(chain.readiness.authorizer.clone(), identity(caller), action.attributes());
-        async move { review.refused().await }.boxed()
+        let (authorizer, requester, what) =
+            (chain.readiness.authorizer.clone(), identity(caller), action.attributes());
+        async move {
+            while authorizer.authorize(&requester, &what).await.is_allowed() {
+                tokio::time::sleep(limits::REAUTHENTICATION_PERIOD).await;
+            }
+        }
+        .boxed()
     }
 
     /// Executes a nested API request as the user `caller`, through authorization, admission and audit. The

@@ -2,10 +2,8 @@
 //! (invariants C1 and C2).
 //!
 //! ```text
-//! panic recovery ─ audit ID ─ request info ─ readiness ─ authentication ─ impersonation ─┬─ filters ─┬─ aggregator
-//!                                                                                        │           ├─ rest
-//!                                                                                        │           └─ discovery
-//!                                                                                        └─ grpc: filters for each action
+//! panic recovery ─ audit ID ─ request info ─ readiness ─ authentication ─ impersonation ─┬─ REST: execute
+//!                                                                                        └─ gRPC: execute each action
 //! ```
 //!
 //! Only this module depends on all request processing stages. Each stage receives its own dependencies and
@@ -22,7 +20,6 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version, header}
 use registry::Registry;
 use tokio::sync::watch;
 use tonic::body::Body as RequestBody;
-use tracing::Instrument as _;
 
 use super::{Error, connection::Connection, frontend};
 use crate::{
@@ -38,21 +35,20 @@ use crate::{
     dialer::{self, Dialer},
     discovery,
     endpoint::{LongRunning, Services},
-    filters::{self, Filters},
-    flow_control::{Classification, FlowControl},
+    execute::{self, Executed, Executor, Held, Output, Protocol, Route},
+    flow_control::FlowControl,
     grpc,
     inflight::Inflight,
     lifecycle::{Lifecycle, STOPPED},
     metrics::Metrics,
     options::{Options, PemError},
-    past,
     presentation::format_response,
     query::Query,
     readiness::Readiness,
     reply::{self, Response},
     request::{self, Attributes},
     resource_metrics::ResourceMetrics,
-    rest, served, traces, webhook,
+    rest, webhook,
 };
 
 /// The request processing stages and the final handlers.
@@ -63,7 +59,7 @@ pub(crate) struct HandlerChain {
     pub(super) authenticator: Arc<Authenticator>,
     authorizer: Authorizer,
     pub(super) auditor: Arc<Auditor>,
-    filters: Arc<Filters>,
+    executor: Arc<Executor>,
     dialer: Arc<Dialer>,
     pub(super) aggregator: Arc<Aggregator>,
     pub(super) rest: rest::Handler,
@@ -71,11 +67,6 @@ pub(crate) struct HandlerChain {
     pub(super) services: Services,
     pub(crate) grpc: Arc<grpc::Handler>,
 }
-
-/// Marks a request that is made while serving another request. It takes no priority and fairness seat,
-/// because the outer request holds one.
-#[derive(Clone, Copy)]
-struct Nested;
 
 impl HandlerChain {
     /// Loads the configured files and builds the chain.
@@ -101,13 +92,6 @@ impl HandlerChain {
         let auditor = Arc::new(auditor);
         let flow_control =
             Arc::new(FlowControl::new(options.concurrency_limit, metrics.flow_control.clone()));
-        let filters = Arc::new(Filters::new(
-            registry.clone(),
-            auditor.clone(),
-            flow_control.clone(),
-            authorizer.clone(),
-            metrics.clone(),
-        ));
         let readiness = Arc::new(Readiness {
             registry: registry.clone(),
             authorizer: authorizer.clone(),
@@ -119,25 +103,25 @@ impl HandlerChain {
         });
         let aggregator = Arc::new(Aggregator::new(&registry, dialer.clone()));
         let nodes = Arc::new(NodeClient::new(node_tls, dialer.clone(), lifecycle.tasks.clone()));
-        let rest = rest::Handler {
-            authenticator: authenticator.clone(),
-            authorizer: authorizer.clone(),
-            resource_metrics: Arc::new(ResourceMetrics::new(registry.clone(), nodes.clone())),
-            nodes,
-            inflight: Arc::new(Inflight::default()),
-            watches: metrics.watches.clone(),
-            frames: Arc::default(),
-        };
+        let inflight = Arc::new(Inflight::default());
+        let executor = Arc::new(Executor::new(
+            readiness.clone(),
+            lifecycle.clone(),
+            authenticator.clone(),
+            auditor.clone(),
+            inflight.clone(),
+            ResourceMetrics::new(registry.clone(), nodes.clone()),
+            metrics.clone(),
+        ));
+        let rest = rest::Handler { nodes, inflight: inflight.clone(), frames: Arc::default() };
         let grpc = Arc::new(grpc::Handler {
             registry: registry.clone(),
             lifecycle: lifecycle.clone(),
-            filters: filters.clone(),
+            executor: executor.clone(),
             authenticator: authenticator.clone(),
             authorizer: authorizer.clone(),
             aggregator: aggregator.clone(),
-            resource_metrics: rest.resource_metrics.clone(),
-            inflight: rest.inflight.clone(),
-            watches: metrics.watches.clone(),
+            inflight,
             watch_pacing: Default::default(),
         });
         let discovery = discovery::Handler {
@@ -157,7 +141,7 @@ impl HandlerChain {
             authenticator,
             authorizer,
             auditor,
-            filters,
+            executor,
             dialer,
             aggregator,
             rest,
@@ -175,9 +159,6 @@ impl HandlerChain {
         request.headers_mut().insert(audit::AUDIT_ID, id.clone());
         if let Some(node) = &from.node {
             request.extensions_mut().insert(node.clone());
-        }
-        if from.is_nested {
-            request.extensions_mut().insert(Nested);
         }
         let work = AssertUnwindSafe(self.with_authentication(from, request)).catch_unwind();
         let mut response = work.await.unwrap_or_else(|_| {
@@ -200,7 +181,7 @@ impl HandlerChain {
         };
         let is_grpc = is_grpc(&headers);
         let refused = |sender: &Identity, status: &Status| {
-            self.filters.audit_refusal(sender, &what, &origin, status);
+            self.executor.audit_refusal(sender, &what, &origin, status);
             if is_grpc { grpc::refusal(status) } else { reply::status(status) }
         };
         if self.lifecycle.closed.is_cancelled() {
@@ -228,172 +209,96 @@ impl HandlerChain {
                 Err(status) => return refused(&sender, &status),
             },
         };
-        let requester = acting.as_ref().unwrap_or(&sender);
         let is_watch = if is_grpc { grpc::is_watch(&request) } else { what.verb == "watch" };
         let credentials = if is_watch { Credentials::of(&from.peer, &headers, &sender) } else { None };
+        let (requester, impersonator) = match acting {
+            Some(acting) => (acting, Some(sender)),
+            None => (sender, None),
+        };
+        let sender = impersonator.as_ref().unwrap_or(&requester);
         if is_grpc {
             if requester.is_anonymous() {
-                return refused(&sender, &unauthorized());
+                return refused(sender, &unauthorized());
             }
-            let requester = requester.clone();
-            let sender = acting.is_some().then_some(sender);
-            return grpc::serve(
-                &self.grpc,
-                requester,
-                grpc::CallOrigin { sender, origin, credentials },
-                request,
-            )
-            .await;
+            let sent = grpc::CallOrigin { sender: impersonator, origin, credentials };
+            return grpc::serve(&self.grpc, requester, sent, request).await;
         }
         if !is_path {
-            return refused(&sender, &past::bad_path(&what.path).unwrap_or_else(Status::no_such_resource));
+            return refused(sender, &execute::bad_path(&what.path).unwrap_or_else(Status::no_such_resource));
         }
         if from.is_browser
             && let Err(status) = frontend::confine(&what)
         {
-            return refused(&sender, &status);
+            return refused(sender, &status);
         }
-        if acting.is_none()
+        if impersonator.is_none()
             && self.services.has(&what.path)
             && let Some(credential) = frontend::credential(from, &headers)
         {
             request.extensions_mut().insert(credential);
         }
-        if let Some(credentials) = credentials {
-            request.extensions_mut().insert(credentials);
-        }
         let remote = from.remote.map(|remote| remote.ip());
-        let requester =
-            requester.with_source_address(&what.resource, remote).unwrap_or_else(|| requester.clone());
         let (registry, lifecycle) = (self.registry.clone(), self.lifecycle.clone());
-        let audit = audit::Objects::default();
-        let mut context = Context { registry, lifecycle, requester, what, query, headers, remote, audit };
-        let what = &context.what;
-        let entry = self.filters.with_audit(&sender, acting.as_ref(), what, &origin).await;
-        context.audit = entry.objects();
-        let class = self.filters.classify(&context.requester, what);
-        let span = traces::request(&context.requester, what, Some(&context.headers));
-        let result = self.with_filters(&context, &class, &entry, request).instrument(span.clone()).await;
-        let (mut response, code, took) = match result {
-            Ok(response)
-                if what.is_long_running()
-                    || is_streaming(&response)
-                    || response.status() == StatusCode::SWITCHING_PROTOCOLS =>
-            {
-                let code = response.status().as_u16();
-                let (response, took) = entry.track_response(response);
-                (response, code, took)
-            }
-            Ok(response) => {
-                let code = response.status().as_u16();
-                (response, code, entry.complete(code, None))
-            }
-            Err(status) => {
-                let response = format_response(&context, rest::refusal(&context.headers, &status));
-                let code = response.status().as_u16();
-                (response, code, entry.complete(code, Some(&status)))
-            }
+        let context = &Context { registry, lifecycle, requester, what, query, headers, remote };
+        let parsed = execute::Request {
+            requester: &context.requester,
+            impersonator: impersonator.as_ref(),
+            what: &context.what,
+            origin: &origin,
+            credentials: credentials.as_ref(),
+            protocol: Protocol::Rest {
+                query: &context.query,
+                headers: &context.headers,
+                is_nested: from.is_nested,
+            },
         };
-        span.record("code", code);
-        self.filters.count(what, code, took);
+        let Executed { result, class } =
+            self.executor.execute(parsed, |route| self.serve_rest(route, context, request)).await;
+        let mut response = match result {
+            Ok((response, Held::Seats(seats, deadline))) => reply::until(deadline, seats, response),
+            Ok((response, Held::Open(open))) => reply::holding(response, open),
+            Err(status) => format_response(context, rest::refusal(&context.headers, &status)),
+        };
         class.add_headers(response.headers_mut());
         response
     }
 
-    /// Runs the filters and then the handler for the path.
-    async fn with_filters(
+    /// Calls the handler of an authorized REST request.
+    async fn serve_rest(
         &self,
+        route: Route<'_>,
         context: &Context,
-        class: &Classification,
-        entry: &audit::Entry<'_>,
         request: Request<RequestBody>,
-    ) -> Result<Response, Status> {
+    ) -> Result<Output<Response>, Status> {
         let what = &context.what;
-        let is_open = request::is_open_to_all(what);
-        if context.requester.is_anonymous() && !is_open {
-            return Err(unauthorized());
-        }
-        let long = what.is_long_running();
-        let allotted = crate::deadline::request_timeout(context.query.get("timeout").filter(|_| !long))?;
-        let is_nested = request.extensions().get::<Nested>().is_some();
-        let seats = match is_nested {
-            true => None,
-            false => self.filters.with_priority_and_fairness(class, &context.requester, what).await?,
-        };
-        if is_open {
-            return Ok(format_response(context, Box::pin(discovery::serve(&self.discovery, context)).await?));
-        }
-        self.filters.with_authorization(entry).await?;
-        let is_present = what.moment.is_none();
-        let mut extension_server =
-            aggregation::extension_server(&self.registry, &what.path).filter(|_| is_present);
-        let (deadline, mut is_current) = (tokio::time::Instant::now() + allotted, true);
-        if is_present && extension_server.is_none() && served::depends_on_definitions(&self.registry, what) {
-            is_current = self
-                .filters
-                .with_timeout(deadline, &what.namespace, Box::pin(served::catch_up(context)))
-                .await?;
-            extension_server = aggregation::extension_server(&self.registry, &what.path);
-        }
-        // A watch normally holds its priority and fairness seat until it is established. Release the seat
-        // early if an aggregated API server serves the watch, because that server's latency is unpredictable.
-        let seats = seats.filter(|_| !(long && extension_server.is_some()));
-        filters::assert_authorized(entry, &context.requester, what);
-        if what.path == dialer::PATH {
-            return self.dialer.tunnels.accept(context, request);
-        }
-        let work = async {
-            if let Some(backend) = extension_server {
-                // Skip pretty-printing and compression, because the extension server has already applied the
-                // client's preferences.
-                return Box::pin(aggregation::serve(&self.aggregator, context, &backend, request)).await;
+        // An extension server has already applied the client's preferences for indentation and compression.
+        let is_final = what.is_long_running() || matches!(route, Route::Extension(_));
+        let response = match &route {
+            Route::Resource(authorized) => {
+                Box::pin(rest::dispatch(&self.rest, authorized, context, request)).await?
             }
-            let response = match what.is_resource() {
-                _ if !is_present => {
-                    let authorizer = &self.readiness.authorizer;
-                    Box::pin(past::serve(&self.rest, &self.discovery, authorizer, context, request)).await?
-                }
-                true => Box::pin(rest::dispatch(&self.rest, context, request)).await?,
-                false if self.services.has(&what.path) => {
-                    Box::pin(self.with_secret_reads(context, entry, request)).await?
-                }
-                false => match Box::pin(discovery::serve(&self.discovery, context)).await {
-                    Err(status) if status.code == 404 && !is_current => {
-                        let why = "this server cannot confirm that the API does not exist";
-                        return Err(Status::too_many_requests(why, crate::limits::RETRY_AFTER_S));
-                    }
-                    response => response?,
-                },
-            };
-            Ok(if long || is_streaming(&response) { response } else { format_response(context, response) })
+            Route::Extension(to) => {
+                Box::pin(aggregation::serve(&self.aggregator, context, to, request)).await?
+            }
+            Route::Path { past: Some(registry), .. } => {
+                let then = Box::new(Context { registry: registry.clone(), ..context.clone() });
+                Box::pin(discovery::serve(&self.discovery, &then)).await?
+            }
+            Route::Path { .. } if what.path == dialer::PATH => {
+                self.dialer.tunnels.accept(context, request)?
+            }
+            // A public path is not authorized, so it must never reach a service.
+            Route::Path { .. } if self.services.has(&what.path) && !request::is_open_to_all(what) => {
+                Box::pin(self.services.serve(&self.rest.inflight, context, request)).await?
+            }
+            Route::Path { .. } => Box::pin(discovery::serve(&self.discovery, context)).await?,
         };
-        if long {
-            return work.await;
-        }
-        let response = self.filters.with_timeout(deadline, &what.namespace, std::pin::pin!(work)).await?;
-        Ok(if is_streaming(&response) { response } else { reply::until(deadline, seats, response) })
+        let code = response.status();
+        let stays_open =
+            code == StatusCode::SWITCHING_PROTOCOLS || response.extensions().get::<LongRunning>().is_some();
+        let value = if is_final || stays_open { response } else { format_response(context, response) };
+        Ok(Output { value, code: code.as_u16(), stays_open })
     }
-
-    /// Calls an in-process `/kontiki/v1/` service, and audits its reads of secret data before the response is
-    /// sent.
-    async fn with_secret_reads(
-        &self,
-        context: &Context,
-        entry: &audit::Entry<'_>,
-        request: Request<RequestBody>,
-    ) -> Result<Response, Status> {
-        let service = Box::pin(self.services.serve(&self.rest.inflight, context, request));
-        let (response, reads) = audit::secret_reads::collect(service).await;
-        let code = response.as_ref().map_or_else(|status| status.code, |_| 200);
-        for what in &reads {
-            entry.record_secret_read(what, code).await;
-        }
-        response
-    }
-}
-
-fn is_streaming(response: &Response) -> bool {
-    response.extensions().get::<LongRunning>().is_some()
 }
 
 pub(super) fn is_grpc(headers: &HeaderMap) -> bool {

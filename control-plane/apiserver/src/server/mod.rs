@@ -203,8 +203,7 @@ impl Server {
         lifecycle.tasks.spawn(rules);
         let (ours, ending) = (readiness.clone(), shutdown.clone());
         lifecycle.tasks.spawn(async move {
-            let revoked = ours.revocations.follow(&ours.registry, || ours.authorizer.review_streams());
-            ending.run_until_cancelled(revoked).await;
+            ending.run_until_cancelled(ours.revocations.follow(&ours.registry)).await;
         });
         lifecycle.tasks.spawn(flow_control::follow(
             readiness.flow_control.clone(),

@@ -76,6 +76,23 @@ async fn the_verbs_work_in_memory() {
 }
 
 #[tokio::test]
+async fn options_are_validated_as_in_rest() {
+    let cluster = Cluster::start().await;
+    let mut client = ObjectsClient::new(cluster.channel());
+    let unprintable = wire::CreateRequest { field_manager: "a\nb".into(), ..create("a") };
+    assert_eq!(status(&client.create(unprintable).await.unwrap_err()).code, 422);
+    client.create(create("a")).await.unwrap();
+    let other_kind = wire::DeleteRequest {
+        resource: v1("", "configmaps"),
+        namespace: "default".into(),
+        name: "a".into(),
+        options: r#"{"kind": "Eviction"}"#.into(),
+        fence: None,
+    };
+    assert_eq!(status(&client.delete(other_kind).await.unwrap_err()).code, 400);
+}
+
+#[tokio::test]
 async fn batch_results_are_in_request_order() {
     let cluster = Cluster::start().await;
     let mut client = ObjectsClient::new(cluster.channel());

@@ -41,7 +41,16 @@ async fn node_removal_revokes_pod_tokens_and_requires_an_administrator() {
     assert_eq!(ann.delete(&format!("{records}/bundle")).await.code, 200);
     assert_eq!(ann.post(records, &named("ConfigMap", "n1")).await.code, 403);
 
+    admin
+        .bind_cluster_role("cluster-admin", json!({"kind": "Group", "name": "system:serviceaccounts"}))
+        .await;
+    let mut bot = cluster.with_token(&token).await;
+    wait_for("permission to watch", async || bot.get(SECRETS).await.code == 200).await;
+    let watch = bot.open(Method::GET, &format!("{SECRETS}?watch=true"), "", "").await;
+    assert_eq!(watch.status(), 200);
+
     assert_eq!(admin.post(records, &named("ConfigMap", "n1")).await.code, 201);
+    tokio::time::timeout(DEADLINE, watch.into_body().collect()).await.expect("the watch ends").unwrap();
     wait_for("the token to end", async || code().await == 401).await;
     assert_eq!(ann.delete(&format!("{records}/n1")).await.code, 403);
     assert_eq!(admin.delete(&format!("{records}/n1")).await.code, 200);
@@ -78,6 +87,21 @@ async fn revoking_a_token_ends_only_its_watches_without_an_error() {
 
     assert_eq!(cluster.admin().await.post(SECRETS, &named("Secret", "later")).await.code, 201);
     let frame = tokio::time::timeout(DEADLINE, open.frame()).await.unwrap().expect("still open").unwrap();
+    assert!(frame.into_data().unwrap().starts_with(br#"{"type":"ADDED""#));
+}
+
+#[tokio::test]
+async fn a_change_of_bindings_does_not_reauthorize_open_watches() {
+    let cluster = Cluster::start().await;
+    let (mut admin, mut ann) = (cluster.admin().await, cluster.with_token(ANN).await);
+    admin.bind_cluster_role("cluster-admin", json!({"kind": "User", "name": "ann"})).await;
+    wait_for("the permission", async || ann.get(SECRETS).await.code == 200).await;
+    let mut watcher = cluster.with_token(ANN).await;
+    let mut events = watcher.open(Method::GET, &format!("{SECRETS}?watch=true"), "", "").await.into_body();
+    admin.delete("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings/ann").await;
+    wait_for("its removal", async || ann.get(SECRETS).await.code == 403).await;
+    admin.create(SECRETS, &named("Secret", "later")).await;
+    let frame = tokio::time::timeout(DEADLINE, events.frame()).await.unwrap().expect("still open").unwrap();
     assert!(frame.into_data().unwrap().starts_with(br#"{"type":"ADDED""#));
 }
 

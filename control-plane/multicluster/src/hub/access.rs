@@ -61,8 +61,8 @@ pub(crate) fn of_all(resources: &[HubResource]) -> Vec<Value> {
 /// Returns a member's namespace and its contents. The RoleBinding comes after the quota.
 ///
 /// `token_id` identifies the member's join token, and is empty for the hub. Permissions are bound to the
-/// credential derived from that token, not to the member's name. This prevents a removed member's open watch
-/// from seeing the Works of a later member with the same name.
+/// credential derived from that token, not to the member's name. A removed member's credential therefore has
+/// no permissions in the namespace of a later member with the same name.
 pub(crate) fn of_member(name: &str, token_id: &str, resources: &[HubResource]) -> [Value; 4] {
     let (namespace, [_, group]) = (namespace_of(name), groups_of(name));
     let (kind, subject) = match token_id {

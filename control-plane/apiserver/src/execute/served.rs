@@ -1,4 +1,4 @@
-//! Checks a request against the catalog of served resources. REST and gRPC share this check.
+//! Checks a request against the catalog of served resources.
 //!
 //! Authorization only compares the strings in [`Attributes`]: a rule may allow `create` on `example.com/*`
 //! whether or not such resources exist. Execution must match those attributes exactly (invariant C2), so the
@@ -9,9 +9,9 @@ use std::sync::Arc;
 use api::Status;
 use registry::{Registry, Resource};
 
+use super::{Executor, Request};
 use crate::{
-    context::Context,
-    deadline, limits,
+    limits,
     request::{self, Attributes},
 };
 
@@ -26,16 +26,16 @@ pub fn depends_on_definitions(registry: &Registry, what: &Attributes) -> bool {
     what.group.contains('.') && !registry.catalog().get(&what.gvr()).is_some_and(|row| exists(row, what))
 }
 
-/// Catches up with the store for a REST request that [depends on definitions](depends_on_definitions).
+/// Catches up with the store for a request that [depends on definitions](depends_on_definitions).
 /// Discovery needs no quorum, as in Kubernetes, so it continues with `Ok(false)` if the store does not respond.
-pub async fn catch_up(context: &Context) -> Result<bool, Status> {
-    let (registry, what) = (&context.registry, &context.what);
+pub async fn catch_up(executor: &Executor, request: Request<'_>) -> Result<bool, Status> {
+    let (registry, what) = (&executor.readiness.registry, request.what);
     if request::is_discovery(what) {
         let current = tokio::time::timeout(limits::DISCOVERY_WAIT_MAX, registry.definitions_current());
         return Ok(!registry.readiness().is_stale && matches!(current.await, Ok(Ok(()))));
     }
     match what.verb.as_str() {
-        "get" | "list" => deadline::retry_read(context, || registry.definitions_current()).await?,
+        "get" | "list" => executor.read(request, || registry.definitions_current()).await?,
         _ => registry.definitions_current().await?,
     }
     Ok(true)

@@ -3,56 +3,32 @@
 //! Upstream probes health endpoints on the local machine. Here the components can run anywhere, so their
 //! health comes from their leader election Leases, and the store is checked directly.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use api::{GroupVersionResource, Status, objects::Target};
+use api::{GroupVersionResource, objects::Target};
 use jiff::{SignedDuration, Timestamp};
-use registry::{Encoded, Listed, Resource};
+use registry::{Encoded, Registry};
 use serde_json::{Value, json};
-
-use super::{list, negotiate::Representation, object};
-use crate::{context::Context, reply::Reply};
 
 /// Upstream's component names, each with its leader election Lease.
 const LEADER_LEASES: [(&str, &str); 2] =
     [("controller-manager", "kube-controller-manager"), ("scheduler", "kube-scheduler")];
 const STORE: &str = "etcd-0";
 
-/// Returns the status of one component.
-pub(super) async fn get(context: &Context, row: &Resource, wanted: Representation) -> Reply {
-    let name = context.what.name.as_str();
-    let all = all(context).await;
-    let found = all.iter().find(|component| api::meta::name(component) == name);
-    let found = found.ok_or_else(|| Status::not_found(&row.group_resource(), name))?;
-    object::respond(context, row, wanted, 200, found.to_string().into())
-}
-
 /// Lists the statuses of all components.
-pub(super) async fn list(context: &Context, row: &Resource, wanted: Representation) -> Reply {
-    let item = |component: Value| {
-        std::sync::Arc::new(Encoded {
-            name: api::meta::name(&component).to_owned(),
-            ..Encoded::unstored(component.to_string())
-        })
-    };
-    let items = all(context).await.into_iter().map(item).collect();
-    let listed = Listed { revision: 0, continue_token: String::new(), remaining: None, items };
-    list::respond(context, row, wanted, listed).await
-}
-
-async fn all(context: &Context) -> Vec<Value> {
+pub(super) async fn list(registry: &Registry) -> Vec<Arc<Encoded>> {
     let mut all = Vec::new();
     for (name, lease) in LEADER_LEASES {
         let leases = GroupVersionResource::new("coordination.k8s.io", "v1", "leases");
-        let found = context.registry.get(&Target::new(leases, "kube-system", lease), "").await;
-        let skipped = context.registry.since_skipped_renewal(lease);
+        let found = registry.get(&Target::new(leases, "kube-system", lease), "").await;
+        let skipped = registry.since_skipped_renewal(lease);
         let health = found.map_err(|status| status.message).and_then(|json| {
             let lease = api::json::from_slice(&json).map_err(|error| error.to_string())?;
             check_leader(&lease, skipped, Timestamp::now())
         });
         all.push(component(name, health));
     }
-    let store = context.registry.ready().await.map_err(|status| status.message);
+    let store = registry.ready().await.map_err(|status| status.message);
     all.push(component(STORE, store));
     all
 }
@@ -74,12 +50,14 @@ fn check_leader(lease: &Value, skipped: Option<Duration>, now: Timestamp) -> Res
     }
 }
 
-fn component(name: &str, health: Result<(), String>) -> Value {
+fn component(name: &str, health: Result<(), String>) -> Arc<Encoded> {
     let condition = match health {
         Ok(()) => json!({"type": "Healthy", "status": "True", "message": "ok"}),
         Err(why) => json!({"type": "Healthy", "status": "False", "message": why}),
     };
-    json!({"apiVersion": "v1", "kind": "ComponentStatus", "metadata": {"name": name}, "conditions": [condition]})
+    let status = json!({"apiVersion": "v1", "kind": "ComponentStatus", "metadata": {"name": name},
+        "conditions": [condition]});
+    Arc::new(Encoded { name: name.to_owned(), ..Encoded::unstored(status.to_string()) })
 }
 
 #[cfg(test)]

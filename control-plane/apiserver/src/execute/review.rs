@@ -1,15 +1,12 @@
-//! Create requests that store nothing: authentication reviews, access reviews and token requests.
+//! Create requests that store nothing: authentication reviews and access reviews.
 
 use api::Status;
-use registry::{Resource, WriteOptions};
+use registry::Resource;
 use serde_json::{Value, json};
 
-use super::Handler;
 use crate::{
     authn::{Authenticator, Identity, review as identities},
     authz::{Authorizer, review as permissions},
-    context::Context,
-    token_request,
 };
 
 /// Returns whether creating this resource evaluates a review. A Binding is not stored either, but it changes a
@@ -46,24 +43,4 @@ pub async fn evaluate(
         "SelfSubjectRulesReview" => permissions::rules(authorizer, requester, body),
         _ => Err(Status::no_such_resource()),
     }
-}
-
-/// Handles a TokenRequest. Returns the response and any warnings.
-pub async fn token(
-    handler: &Handler,
-    context: &Context,
-    body: Value,
-    options: &WriteOptions,
-) -> Result<(Value, Vec<String>), Status> {
-    let issuer = handler.authenticator.issuer().ok_or_else(Status::no_such_resource)?;
-    token_request::issue(
-        &context.registry,
-        &handler.authorizer,
-        issuer,
-        &context.requester,
-        &context.what.target(),
-        body,
-        options,
-    )
-    .await
 }
