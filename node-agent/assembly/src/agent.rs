@@ -172,7 +172,7 @@ impl Agent {
         if let Some(feed) = dns_feed.clone() {
             network::address::add(dns_address).await?;
             let of = resolver::dns_options(&options, dns_address);
-            let dns = dns_process::Supervisor::start(of, &options.data_dir, feed, stop.clone());
+            let dns = dns_process::start(of, &options.data_dir, feed, stop.clone());
             let dns = dns.await.map_err(Error::Dns)?;
             parts.spawn(async move { ("cluster DNS", dns.await.map_err(Error::Dns)) });
             let (outages, ending) = (outages.clone(), stop.clone());

@@ -46,7 +46,8 @@ fn process(of: &Options) -> Option<ingress::process::Options> {
 
 /// Kills a stopped agent's ingress proxy, and any older proxy processes that are still draining requests.
 pub(crate) async fn remove(of: &Options) -> Result<(), Error> {
-    ingress::process::kill(&of.data_dir).await.map_err(|why| Error::Ingress(why.to_string()))?;
+    let killed = side_process::kill(&ingress::process::KIND, &of.data_dir).await;
+    killed.map_err(|why| Error::Ingress(why.to_string()))?;
     let deadline = Instant::now() + REMOVAL_TIMEOUT;
     loop {
         match runtime::confine::remove(&cgroup(of)) {

@@ -32,34 +32,35 @@ static HAS_SUBPROCESSES: AtomicBool = AtomicBool::new(false);
 pub fn run_subprocess(start_log: fn()) -> Option<ExitCode> {
     HAS_SUBPROCESSES.store(true, Ordering::Relaxed);
     let mut arguments = std::env::args_os().skip(1);
-    match arguments.next()?.to_str()? {
-        "shim" => Some(runtime::shim::main(arguments)),
-        ingress::process::ARGUMENT => {
-            Some(exit_code("the ingress proxy", run_ingress_proxy(arguments, start_log)))
-        }
-        dns_process::ARGUMENT => Some(exit_code("cluster DNS", run_cluster_dns(arguments, start_log))),
-        _ => None,
+    let role = arguments.next()?;
+    if role == "shim" {
+        return Some(runtime::shim::main(arguments));
     }
-}
-
-fn exit_code(part: &str, ended: io::Result<()>) -> ExitCode {
-    let Err(error) = ended else { return ExitCode::SUCCESS };
-    stderr::write_message(&format!("{part} failed: {}\n", client::error::chain(&error)));
-    ExitCode::FAILURE
+    let settings = arguments.next().unwrap_or_default().into_encoded_bytes();
+    let (kind, ended) = if role == ingress::process::KIND.argument {
+        (ingress::process::KIND, run_ingress_proxy(&settings, start_log))
+    } else if role == dns_process::KIND.argument {
+        (dns_process::KIND, run_cluster_dns(&settings, start_log))
+    } else {
+        return None;
+    };
+    let Err(error) = ended else { return Some(ExitCode::SUCCESS) };
+    stderr::write_message(&format!("{} failed: {}\n", kind.description, client::error::chain(&error)));
+    Some(ExitCode::FAILURE)
 }
 
 pub(crate) fn has_subprocesses() -> bool {
     HAS_SUBPROCESSES.load(Ordering::Relaxed)
 }
 
-fn run_ingress_proxy(arguments: impl Iterator<Item = std::ffi::OsString>, start_log: fn()) -> io::Result<()> {
-    let proxy = ingress::process::Child::enter(arguments)?;
+fn run_ingress_proxy(settings: &[u8], start_log: fn()) -> io::Result<()> {
+    let proxy = ingress::process::Child::enter(settings)?;
     start_log();
     run_on(Builder::new_multi_thread(), async { proxy.run(shutdown_token()?).await })
 }
 
-fn run_cluster_dns(arguments: impl Iterator<Item = std::ffi::OsString>, start_log: fn()) -> io::Result<()> {
-    let dns = dns_process::Child::enter(arguments)?;
+fn run_cluster_dns(settings: &[u8], start_log: fn()) -> io::Result<()> {
+    let dns = dns_process::Child::enter(settings)?;
     start_log();
     // A single thread can answer the DNS queries of all pods on a node, and costs less per query than a
     // multi-threaded runtime.

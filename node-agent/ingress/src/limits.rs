@@ -208,15 +208,9 @@ pub const UNRESOLVED_AGE_MAX: Duration = Duration::from_secs(2);
 /// How long the list of local addresses is cached. Reading it takes a millisecond on a full node.
 pub const LOCAL_ADDRESSES_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Timeout for the proxy to start or to respond to the agent, including planning. After it, the proxy is
-/// killed and restarted.
+/// Timeout for the proxy to respond to the agent, including planning. After it, the proxy is killed and
+/// restarted.
 pub const PROXY_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Poll interval while the agent waits for a new proxy to listen.
-pub const START_POLL: Duration = Duration::from_millis(5);
-
-/// Delay before restarting a proxy that exited, so that a startup failure does not cause a busy loop.
-pub const RESTART_DELAY: Duration = Duration::from_millis(500);
 
 /// Interval at which the agent polls the proxy's metrics, which also serves as a liveness check.
 pub const METRICS_INTERVAL: Duration = Duration::from_secs(1);

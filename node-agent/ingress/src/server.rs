@@ -101,7 +101,7 @@ impl Server {
     }
 
     /// Runs until shutdown. The proxy process keeps running so that the next agent can adopt it;
-    /// [`process::kill`] terminates it.
+    /// [`side_process::kill`] terminates it.
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) {
         let Options { address, trusted_proxies, node_name, process, .. } = &self.options;

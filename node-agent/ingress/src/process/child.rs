@@ -1,90 +1,39 @@
-//! The proxy process: drops root privileges, then routes traffic according to the snapshots of API objects
-//! that the node agent sends.
+//! The proxy process: routes traffic according to the snapshots of API objects that the node agent sends.
 
-use std::{
-    ffi::OsString,
-    fs::{self, Permissions},
-    io,
-    net::TcpListener,
-    os::{
-        fd::AsFd,
-        unix::{fs::PermissionsExt, net::UnixListener},
-    },
-};
+use std::{io, net::TcpListener};
 
 use async_recursion::async_recursion as boxed;
-use nix::unistd::{self, Gid, Uid};
-use rustix::{
-    process::{Resource, Rlimit, getrlimit, setrlimit},
-    thread::{self, CapabilitySet, CapabilitySets},
-};
 use tokio_util::sync::CancellationToken;
 
-use super::{SOCKET, USER, handover};
-use crate::{
-    limits,
-    worker::{Settings, Worker},
-};
+use super::KIND;
+use crate::worker::{Settings, Worker};
 
 /// The proxy process after it has dropped root privileges.
 pub struct Child {
     settings: Settings,
-    listener: UnixListener,
+    process: side_process::Child,
     inherited: Vec<TcpListener>,
 }
 
 impl Child {
-    /// Initializes the process from the arguments after [`ARGUMENT`](super::ARGUMENT). Must be called before
-    /// any thread is spawned, because capabilities are per thread and are inherited at spawn.
-    pub fn enter(mut arguments: impl Iterator<Item = OsString>) -> io::Result<Self> {
-        let settings = api::json::from_slice(arguments.next().unwrap_or_default().as_encoded_bytes())?;
-        // Leave the agent's terminal and process group, so that signals sent to them do not terminate the
-        // proxy.
-        unistd::setsid()?;
-        thread::set_name(c"kontiki-ingress")?;
-        let listener = UnixListener::bind(SOCKET)?;
-        fs::set_permissions(SOCKET, Permissions::from_mode(0o600))?;
-        listener.set_nonblocking(true)?;
-        std::env::set_current_dir("/")?;
-        let maximum = getrlimit(Resource::Nofile).maximum;
-        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-        drop_privileges()?;
-        Ok(Self { settings, listener, inherited: handover::receive(io::stdin().as_fd()) })
+    /// Initializes the process from its second argument. Must be called before any thread is spawned.
+    pub fn enter(settings: &[u8]) -> io::Result<Self> {
+        let settings = api::json::from_slice(settings)?;
+        let (process, inherited) = side_process::Child::enter(&KIND, |sockets| Ok(sockets.tcp))?;
+        Ok(Self { settings, process, inherited })
     }
 
-    /// Serves until shutdown, then drains in-flight requests for up to [`limits::DRAIN_TIMEOUT`].
-    #[boxed]
+    /// Serves until shutdown, then drains in-flight requests for up to
+    /// [`DRAIN_TIMEOUT`](crate::limits::DRAIN_TIMEOUT).
+    #[boxed(?Send)]
     pub async fn run(self, shutdown: CancellationToken) -> io::Result<()> {
-        let listener = tokio::net::UnixListener::from_std(self.listener)?;
         let mut worker = Worker::new(&self.settings)?;
         worker.inherit(self.inherited);
-        shutdown.run_until_cancelled(follow_agents(&listener, &mut worker)).await;
+        // The proxy is ready at once: an agent starts it only when it has a snapshot, and the predecessor
+        // must release its UDP ports.
+        let following = self.process.run(async {}, async |agent| worker.follow(agent).await);
+        let followed = shutdown.run_until_cancelled(following).await;
         worker.drain().await;
-        Ok(())
+        followed.unwrap_or(Ok(()))
     }
-}
-
-async fn follow_agents(listener: &tokio::net::UnixListener, worker: &mut Worker) {
-    loop {
-        let followed = match listener.accept().await {
-            Ok((agent, _)) => worker.follow(agent).await,
-            Err(why) => Err(why),
-        };
-        if let Err(why) = followed {
-            tracing::info!(%why, "the agent disconnected; the ingress proxy keeps its last configuration");
-        }
-        tokio::time::sleep(limits::ACCEPT_RETRY).await;
-    }
-}
-
-/// Permanently switches to [`USER`], keeping only the capability to bind ports below 1024.
-fn drop_privileges() -> io::Result<()> {
-    let (user, group, kept) = (Uid::from_raw(USER), Gid::from_raw(USER), CapabilitySet::NET_BIND_SERVICE);
-    thread::set_no_new_privs(true)?;
-    thread::set_keep_capabilities(true)?;
-    unistd::setgroups(&[])?;
-    unistd::setresgid(group, group, group)?;
-    unistd::setresuid(user, user, user)?;
-    let sets = CapabilitySets { effective: kept, permitted: kept, inheritable: CapabilitySet::empty() };
-    Ok(thread::set_capabilities(None, sets)?)
 }

@@ -1,26 +1,26 @@
-//! Runs the proxy as a separate process by re-executing this binary with [`ARGUMENT`].
-//!
-//! The process starts as root, because the binary and its libraries may be readable only by root. It drops
-//! privileges before reading any input. An agent identifies the proxy process through the peer credentials of
-//! the proxy's Unix socket.
+//! Runs the proxy as a [side process](side_process).
 
 mod child;
-mod handover;
-mod supervisor;
+mod feed;
 
 use std::{fmt, io, path::PathBuf, sync::Arc};
 
-pub(crate) use self::supervisor::supervise;
-pub use self::{child::Child, supervisor::kill};
-
-/// The first argument of the proxy process. If it is present, `main` must call [`Child::enter`].
-pub const ARGUMENT: &str = "ingress-proxy";
+pub use self::child::Child;
+pub(crate) use self::feed::supervise;
 
 /// The proxy's UID and GID. Distributions and systemd do not allocate this ID, and images do not use it.
 pub const USER: u32 = 60_580;
 
-/// Name of the socket on which the proxy waits for an agent.
-const SOCKET: &str = "ingress.sock";
+/// The proxy process. If its argument is present, `main` must call [`Child::enter`].
+pub const KIND: side_process::Kind = side_process::Kind {
+    description: "the ingress proxy",
+    name: c"kontiki-ingress",
+    argument: "ingress-proxy",
+    socket: "ingress.sock",
+    user: USER,
+    binds_ports: true,
+    is_adoptable: true,
+};
 
 /// Options for the proxy process.
 #[derive(Clone)]

@@ -56,7 +56,8 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("runtime", &["api", "client", "cri-client", "proto", "network"]),
     ("network", &["api", "client", "proto"]),
     ("dns", &["api", "client", "proto", "network"]),
-    ("ingress", &["api", "client", "proto", "routes"]),
+    ("side-process", &[]),
+    ("ingress", &["api", "client", "proto", "routes", "side-process"]),
     (
         "node",
         &[
@@ -71,6 +72,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "pod-logs",
             "registry",
             "runtime",
+            "side-process",
             "store",
         ],
     ),

@@ -242,6 +242,7 @@ const MAY_RENAME: &[&str] = &[
     "control-plane/apiserver/src/audit/log.rs",
     "node-agent/logs/src/archive.rs",
     "node-agent/runtime/src/image/store/layers.rs",
+    "node-agent/side-process/src/supervisor.rs",
     "node-agent/src/gc/logs.rs",
     "node-agent/src/volume/atomic.rs",
     "node-agent/src/volume/mod.rs",
