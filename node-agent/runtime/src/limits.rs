@@ -66,6 +66,16 @@ pub const CLEANUP_RETRIES_MAX: u32 = 10;
 /// How long a restarted runtime waits for a shim before using the state files. No pod is served meanwhile.
 pub const SHIM_RECOVERY_WAIT: Duration = Duration::from_secs(10);
 
+/// Memory limit of a shim and its helpers, in bytes. A shim needs about 5 MiB, plus its buffers for each
+/// stream. The limit fits thousands of streams, because the pod is lost if its shim is killed.
+///
+/// The page cache of logs and of copied image volumes also counts. The kernel reclaims it, except on tmpfs.
+pub const SHIM_MEMORY_BYTES_MAX: i64 = 1 << 30;
+
+/// Maximum number of processes and threads in a shim's cgroup. Containers and execs count only while they
+/// start, and a start beyond the limit fails without harming the shim.
+pub const SHIM_PROCESSES_MAX: u32 = 4096;
+
 /// Timeout for a new shim's control socket to respond.
 pub const SHIM_START_TIMEOUT: Duration = Duration::from_secs(20);
 

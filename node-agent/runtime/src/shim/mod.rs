@@ -43,13 +43,14 @@ use std::process::ExitCode;
 use std::rc::Rc;
 
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
+use proto::cri::LinuxContainerResources;
 use rustix::process::PidfdFlags;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, broadcast, oneshot};
 
 use crate::error::{Error, Result};
-use crate::limits::{SHIM_CHANGES_MAX, SHIM_HALT_DELAY};
-use crate::sys::cgroup::Layout;
+use crate::limits::{SHIM_CHANGES_MAX, SHIM_HALT_DELAY, SHIM_MEMORY_BYTES_MAX, SHIM_PROCESSES_MAX};
+use crate::sys::cgroup::{Layout, PROCESSES_MAX};
 use crate::sys::{files, namespaces, sockets};
 use container::Container;
 use protocol::{Config, State};
@@ -186,6 +187,14 @@ fn detach_from_parent(config: &Config, cgroups: &Layout) -> Result<()> {
             return Err(error);
         }
         tracing::warn!(error = error.chain(), "cannot leave the runtime's cgroup in every hierarchy");
+    }
+    let limits = LinuxContainerResources {
+        memory_limit_in_bytes: SHIM_MEMORY_BYTES_MAX,
+        unified: [(PROCESSES_MAX.into(), SHIM_PROCESSES_MAX.to_string())].into(),
+        ..LinuxContainerResources::default()
+    };
+    if let Err(error) = cgroups.update(&config.cgroup, &limits) {
+        tracing::warn!(error = error.chain(), "the shim runs without limits");
     }
     // This can fail without `CAP_SYS_RESOURCE`, in which case the shim has no OOM protection.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-998");

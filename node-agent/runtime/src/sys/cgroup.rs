@@ -330,7 +330,7 @@ impl Layout {
 }
 
 /// The cgroup file that limits the number of processes and threads.
-const PROCESSES_MAX: &str = "pids.max";
+pub const PROCESSES_MAX: &str = "pids.max";
 
 type Setting = (&'static str, String, String);
 

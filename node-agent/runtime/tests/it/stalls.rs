@@ -54,6 +54,18 @@ fn the_cleanup_of_a_failed_sandbox_is_retried() {
 }
 
 #[test]
+fn a_shim_has_memory_and_process_limits() {
+    in_a_pod("limited", async |node, pod| {
+        let read = |root: &str, file: &str| {
+            fs::read_to_string(format!("/sys/fs/cgroup/{root}{}/shims/{pod}/{file}", node.cgroup()))
+        };
+        let memory = read("", "memory.max").or_else(|_| read("memory", "memory.limit_in_bytes")).unwrap();
+        let processes = read("", "pids.max").or_else(|_| read("pids", "pids.max")).unwrap();
+        assert_eq!((memory.trim(), processes.trim()), ("1073741824", "4096"));
+    });
+}
+
+#[test]
 fn a_shim_process_that_ignores_the_shutdown_is_killed() {
     on_a_node("linger", async |node| {
         let pod = node.run_pod(&node.pod("linger")).await;
