@@ -396,6 +396,7 @@ pub async fn clean_up(options: Options) -> Result<(), Error> {
         .map_err(failed("use", node_agent::host_paths::LOGS))?;
     ingress_proxy::remove(&options).await?;
     dns_process::remove(&options.data_dir).await.map_err(Error::Dns)?;
+    runtime::confine::remove(&volumes::cgroup(&options)).await?;
     if options.container_runtime_endpoint.is_none() {
         let mut of = options.runtime()?;
         of.image_dirs.clear();

@@ -1,16 +1,10 @@
 //! The ingress proxy of a node: its options, its cgroup, and its removal.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use tokio::time::Instant;
 use tracing::warn;
 
 use crate::{Error, Options, subprocess};
-
-/// Timeout for killed ingress proxy processes to exit and leave their cgroup.
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Retry interval for removing the cgroup.
-const REMOVAL_POLL: Duration = Duration::from_millis(20);
 
 pub(crate) fn options(of: &Options) -> ingress::Options {
     ingress::Options {
@@ -48,13 +42,7 @@ fn process(of: &Options) -> Option<ingress::process::Options> {
 pub(crate) async fn remove(of: &Options) -> Result<(), Error> {
     let killed = side_process::kill(&ingress::process::KIND, &of.data_dir).await;
     killed.map_err(|why| Error::Ingress(why.to_string()))?;
-    let deadline = Instant::now() + REMOVAL_TIMEOUT;
-    loop {
-        match runtime::confine::remove(&cgroup(of)) {
-            Err(_) if Instant::now() < deadline => tokio::time::sleep(REMOVAL_POLL).await,
-            removed => return Ok(removed?),
-        }
-    }
+    Ok(runtime::confine::remove(&cgroup(of)).await?)
 }
 
 fn memory_bytes(of: &Options) -> u64 {

@@ -8,7 +8,10 @@ use client::{Informer, Informers, grpc::ClientTls, volume_tasks::repository_path
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use http::Method;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use node_agent::backup::{Access, Engine, Error, Restic, Servers};
+use node_agent::{
+    backup::{Access, Engine, Error, Restic, Servers},
+    sys::Facts,
+};
 use operations::{
     http::{Client, Error as HttpError},
     join::maintenance,
@@ -16,9 +19,24 @@ use operations::{
 
 use crate::Options;
 
+/// The fraction of the node's memory that one backup process may use. restic's needs grow with the
+/// repository, so a fixed limit would make large volumes impossible to restore.
+const MEMORY_DIVISOR: u64 = 4;
+/// The memory limit of a backup process on a small node.
+const MEMORY_BYTES_MIN: u64 = 1 << 30;
+
 pub(crate) fn engine(options: &Options, informers: &Informers) -> Arc<dyn Engine> {
     let servers = Endpoints { options: options.clone(), slices: informers.get() };
-    Arc::new(Restic::new("restic".into(), options.data_dir.join("agent/restic"), Arc::new(servers)))
+    let restic = Restic::new("restic".into(), options.data_dir.join("agent/restic"), Arc::new(servers));
+    let bytes = MEMORY_BYTES_MIN.max(Facts::read(&options.data_dir).ordinary_memory_bytes() / MEMORY_DIVISOR);
+    let parent = cgroup(options);
+    let limit = move |pid| runtime::confine::limit_task(&parent, pid, bytes).map_err(std::io::Error::other);
+    Arc::new(restic.with_limits(limit))
+}
+
+/// Returns the parent cgroup of backup processes. Like the ingress proxy's, it is independent of the runtime.
+pub(crate) fn cgroup(options: &Options) -> String {
+    format!("/kontiki-{}.backups", options.instance())
 }
 
 struct Endpoints {

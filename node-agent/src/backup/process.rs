@@ -2,12 +2,12 @@
 //!
 //! Decisions depend only on exit codes and JSON output. Other text is passed on to the user.
 
-use std::{fs, io, path::Path, pin::pin, process::ExitStatus};
+use std::{fs, io, os::unix::process::ExitStatusExt as _, path::Path, pin::pin, process::ExitStatus};
 
 use futures::StreamExt as _;
 use serde::Deserialize;
 use tokio::{
-    process::Command,
+    process::Child,
     time::{Instant, sleep, timeout},
 };
 use tokio_util::codec::{AnyDelimiterCodec, FramedRead};
@@ -55,22 +55,23 @@ impl Output {
 
     pub(super) fn into_error(mut self) -> Error {
         self.errors.push(self.status.to_string());
+        if self.status.signal() == Some(rustix::process::Signal::KILL.as_raw()) {
+            self.errors.push("it probably exceeded its memory limit, or the node ran out of memory".into());
+        }
         Error::Command { command: self.name, output: self.errors.join("; ") }
     }
 }
 
-/// Runs a command, and reports its progress to `transfer`.
+/// Waits for a process, and reports its progress to `transfer`.
 ///
 /// restic retries a request for up to 15 minutes and never switches servers. With `limits_retries`, a command
 /// that keeps printing warnings without reporting progress therefore fails early.
 pub(super) async fn run(
     name: &'static str,
-    mut command: Command,
+    mut child: Child,
     transfer: &Transfer,
     limits_retries: bool,
 ) -> Result<Output, Error> {
-    let child = command.spawn();
-    let mut child = child.map_err(Error::io("start a confined process, which needs Linux 5.10 or later"))?;
     let codec =
         AnyDelimiterCodec::new_with_max_length(b"\n".to_vec(), Vec::new(), limits::BACKUP_LINE_BYTES_MAX);
     // The output may be redirected to a file.

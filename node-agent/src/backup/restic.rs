@@ -16,7 +16,11 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde::Deserialize;
-use tokio::{process::Command, sync::Semaphore, time::timeout};
+use tokio::{
+    process::{Child, Command},
+    sync::Semaphore,
+    time::timeout,
+};
 use tracing::warn;
 
 use super::{
@@ -86,6 +90,7 @@ pub struct Restic {
     binary: PathBuf,
     dir: PathBuf,
     servers: Arc<dyn Servers>,
+    limit: Box<dyn Fn(u32) -> io::Result<()> + Send + Sync>,
     /// The ID of the snapshot last restored into each recently used directory.
     restored: Mutex<BTreeMap<PathBuf, String>>,
     /// Maps each directory being moved to its snapshot ID (possibly abbreviated) and to the block hashes from
@@ -103,10 +108,18 @@ impl Restic {
             binary,
             dir,
             servers,
+            limit: Box::new(|_| Ok(())),
             restored: Mutex::default(),
             baselines: Mutex::default(),
             copying: Semaphore::new(1),
         }
+    }
+
+    /// Sets a callback that applies resource limits to each new process, given its PID. A pod controls how
+    /// much memory restic needs, because restic holds the listing of a whole directory.
+    #[must_use]
+    pub fn with_limits(self, limit: impl Fn(u32) -> io::Result<()> + Send + Sync + 'static) -> Self {
+        Self { limit: Box::new(limit), ..self }
     }
 
     async fn open<'a>(&'a self, transfer: &'a Transfer) -> Result<Session<'a>, Error> {
@@ -311,7 +324,7 @@ impl Session<'_> {
                 .args(["--ignore-inode", "--tag=consistent", "--tag"])
                 .arg(Pass::clone_tag(self.transfer.epoch)),
         };
-        process::run("restic backup", command, self.transfer, true).await
+        process::run("restic backup", self.spawn(command)?, self.transfer, true).await
     }
 
     async fn full_id(&self, id: String) -> Result<String, Error> {
@@ -330,7 +343,7 @@ impl Session<'_> {
         for path in [self.transfer.path.as_path(), clone] {
             command.arg(Path::new(DATA).join(path.file_name().unwrap_or_default()));
         }
-        process::run("cp", command, self.transfer, false).await?.check().map(drop)
+        process::run("cp", self.spawn(command)?, self.transfer, false).await?.check().map(drop)
     }
 
     async fn snapshots(&self, filter: &str) -> Result<Vec<Snapshot>, Error> {
@@ -410,7 +423,10 @@ impl Session<'_> {
         }
         // Older versions report no progress here, and soon stop retrying by themselves.
         let limits_retries = self.version >= Version::INCREMENTAL;
-        process::run("restic restore", command, self.transfer, limits_retries).await?.check().map(drop)
+        process::run("restic restore", self.spawn(command)?, self.transfer, limits_retries)
+            .await?
+            .check()
+            .map(drop)
     }
 
     fn command(&self, verb: &str, path: &Path) -> Result<Command, Error> {
@@ -436,8 +452,18 @@ impl Session<'_> {
         Ok(command)
     }
 
+    fn spawn(&self, mut command: Command) -> Result<Child, Error> {
+        let child = command
+            .spawn()
+            .map_err(Error::io("start a confined process, which needs Linux 5.10 or later"))?;
+        if let Some(Err(error)) = child.id().map(&self.restic.limit) {
+            warn!(error = chain(&error), "a backup process runs without a memory limit");
+        }
+        Ok(child)
+    }
+
     async fn run(&self, name: &'static str, command: Command) -> Result<Output, Error> {
-        process::run(name, command, self.transfer, true).await?.check()
+        process::run(name, self.spawn(command)?, self.transfer, true).await?.check()
     }
 }
 

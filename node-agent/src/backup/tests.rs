@@ -290,12 +290,25 @@ fn huge_sparse_files_are_refused_whatever_the_claim_asks_for() {
     }
 }
 
+#[tokio::test]
+async fn a_process_that_is_killed_by_its_limit_fails_the_backup() {
+    let Some(binary) = binaries().pop_first() else { return };
+    let dir = tempfile::tempdir().unwrap();
+    let node = Fixture::new(binary, dir.path());
+    let restic = node.restic.with_limits(|pid| {
+        let pid = rustix::process::Pid::from_raw(pid.cast_signed()).unwrap();
+        Ok(rustix::process::kill_process(pid, rustix::process::Signal::KILL)?)
+    });
+    let error = restic.back_up(&node.source, Mode::Live).await.unwrap_err().to_string();
+    assert!(error.contains("memory limit"), "{error}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_process_that_makes_no_progress_is_stopped() {
     let mut command = tokio::process::Command::new("sleep");
     command.arg("60").stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     assert!(matches!(
-        process::run("sleep", command, &Transfer::default(), true).await,
+        process::run("sleep", command.spawn().unwrap(), &Transfer::default(), true).await,
         Err(Error::Stalled(_))
     ));
 }

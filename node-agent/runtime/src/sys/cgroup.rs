@@ -217,6 +217,14 @@ impl Layout {
         }
     }
 
+    /// Removes a cgroup's children that have no processes.
+    pub fn remove_empty_children(&self, group: &str) {
+        for child in self.directories(group).iter().flat_map(|directory| subdirectories(directory)) {
+            // Fails with `EBUSY` if the child has processes.
+            let _ = fs::remove_dir(child);
+        }
+    }
+
     /// Returns the sorted PIDs in a cgroup and its descendants.
     pub fn processes(&self, group: &str) -> Vec<u32> {
         let mut pids = Vec::new();
