@@ -15,5 +15,6 @@ mod module_cycles;
 mod names;
 mod parity;
 mod parsers;
+mod processes;
 mod targets;
 mod tokens;
