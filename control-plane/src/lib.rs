@@ -48,6 +48,7 @@
 //! | `monitoring` | object metrics, one day of chart data, log search | |
 //! | `console` | the web console | |
 //! | `multicluster` | cluster sets: Services and workloads across clusters | |
+//! | `volume-backups` | `rocksdb`, plus backups, snapshots, moves and recovery of local volumes | |
 //! | `pod-logs` | `node`, plus log retention, search and forwarding | |
 //! | `full` | all of the above | |
 //! | `simulation` | `kontiki::simulation`: seeded fault tests in virtual time; Linux only | kube, the node agent |

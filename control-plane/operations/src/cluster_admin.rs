@@ -75,7 +75,9 @@ impl ClusterAdmin {
         backup::Key::of_cluster(&LocalServer::pki_dir(&self.data_dir))
     }
 
-    pub(crate) fn connect(&self) -> Result<Admin, Error> {
+    /// Prepares requests to the server as the cluster's administrator.
+    #[doc(hidden)]
+    pub fn connect(&self) -> Result<Admin, Error> {
         Admin::of(&self.data_dir, self.port, USER)
     }
 

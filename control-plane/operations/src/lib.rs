@@ -11,7 +11,6 @@
 //! | [`pki`], [`certificates`] | the cluster's CAs and keys; the certificates of a server |
 //! | [`rotation`] | rotates those keys while the cluster runs |
 //! | [`backup`] | encrypted backups, and restoring from them |
-//! | [`volumes`] | backups, snapshots, moves and recovery of local volumes |
 //! | [`upgrade`] | rolling upgrades with automatic rollback |
 //! | [`manifests`] | applies a directory of manifests, and deletes what is removed from it |
 //! | [`presence`] | publishes the addresses of the live API servers |
@@ -39,8 +38,6 @@ pub mod process_metrics;
 pub mod rotation;
 pub mod settings;
 pub mod upgrade;
-#[cfg(feature = "backups")]
-pub mod volumes;
 
 pub use cluster_admin::ClusterAdmin;
 pub use join::identity;

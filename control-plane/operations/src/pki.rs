@@ -270,7 +270,7 @@ impl Pki {
 
 /// Generates an X25519 identity in the format of `age-keygen`. Builds without the `age` crate create one too,
 /// because all servers share the keys.
-pub(crate) fn new_backup_key() -> String {
+pub fn new_backup_key() -> String {
     let prefix = bech32::Hrp::parse_unchecked("age-secret-key-");
     bech32::encode_upper::<bech32::Bech32>(prefix, &rand::random::<[u8; 32]>()).expect("32 bytes fit")
 }

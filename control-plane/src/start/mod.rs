@@ -9,7 +9,7 @@ mod services;
 mod storage;
 #[cfg(all(feature = "virtual-ip", target_os = "linux"))]
 pub(crate) mod virtual_ip;
-#[cfg(feature = "rocksdb")]
+#[cfg(feature = "volume-backups")]
 pub(crate) mod volume_placement;
 
 use std::{
@@ -70,7 +70,7 @@ pub(crate) struct Plan {
     pub(crate) crds: Vec<crds::Definition>,
     pub(crate) plugins: Vec<Arc<dyn Plugin>>,
     /// The profiles of the built-in scheduler.
-    #[cfg_attr(not(feature = "rocksdb"), expect(dead_code, reason = "only volume backups use them"))]
+    #[cfg_attr(not(feature = "volume-backups"), expect(dead_code, reason = "only volume backups use them"))]
     pub(crate) profiles: Vec<scheduler::Profile>,
     pub(crate) admission: registry::admission::Registry,
     pub(crate) replicas: Option<crate::Replicas>,
@@ -108,7 +108,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     let new_replica = replicas.clone().zip(store.clone()).filter(|_| !matches!(plan.start, Start::Resume(_)));
     #[cfg(feature = "rocksdb")]
     let mut backups = None;
-    #[cfg(feature = "rocksdb")]
+    #[cfg(feature = "volume-backups")]
     let has_backup_location = plan.backups.as_ref().is_some_and(|backups| !backups.location.is_empty());
     #[cfg(feature = "rocksdb")]
     if let Some(store) = &on_disk {
@@ -136,7 +136,12 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     let registry = registry.await.map_err(Error::Registry)?;
     #[cfg(feature = "rocksdb")]
     if on_disk.is_some() {
-        Box::pin(backup::volumes::protect(&plan.options.data_dir, &registry))
+        #[cfg(feature = "volume-backups")]
+        let mark = volume_backups::mark_restored;
+        // No controller would remove the mark, so the volumes could never be mounted.
+        #[cfg(not(feature = "volume-backups"))]
+        let mark = |_: &mut serde_json::Value| {};
+        Box::pin(backup::volumes::protect(&plan.options.data_dir, &registry, mark))
             .await
             .map_err(Error::Registry)?;
         #[cfg(feature = "multicluster")]
@@ -174,13 +179,14 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     });
     #[cfg(feature = "rocksdb")]
     if let Some(backups) = backups.clone() {
+        #[cfg(feature = "volume-backups")]
         if host.is_none()
             && options.apis == registry::Apis::Kubernetes
             && !options.disable.contains(&Component::LocalStorage)
         {
             let placement = Arc::new(volume_placement::VolumePlacement { profiles: plan.profiles });
             let (controller, announcing) =
-                operations::volumes::serve(&api, backups.options(), &this, placement, has_backup_location);
+                volume_backups::serve(&api, backups.options(), &this, placement, has_backup_location);
             let announcing = stop.clone().run_until_cancelled_owned(announcing);
             tasks.spawn("the backup location", announcing.map(|_| Ok(())).boxed());
             if options.controllers {

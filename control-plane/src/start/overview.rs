@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use apiserver::pki::Validity;
-use console::overview::{Backup, ControlPlane, Overview, Server, Source, Usage, Volume};
+use console::overview::{Backup, ControlPlane, Overview, Server, Source, Usage};
 use jiff::Timestamp;
-use operations::{backup, certificates::CertificateRole, presence, volumes::Report};
+use operations::{backup, certificates::CertificateRole, presence};
 use registry::Registry;
 
 use super::services::Wiring;
@@ -35,18 +35,26 @@ struct OwnServer {
 
 impl Source for OwnServer {
     fn control_plane(&self) -> ControlPlane {
-        let report = Report::cached(&self.registry).unwrap_or_default();
-        let volumes = report.volumes.into_iter();
+        #[cfg(feature = "volume-backups")]
+        let (location_faults, volumes) = {
+            use console::overview::Volume;
+
+            let report = volume_backups::Report::cached(&self.registry).unwrap_or_default();
+            let volumes = report.volumes.into_iter();
+            let volumes =
+                volumes.map(|it| (it.name, Volume { unprotected: it.unprotected, failure: it.failure }));
+            (report.location_faults, volumes.collect())
+        };
+        #[cfg(not(feature = "volume-backups"))]
+        let (location_faults, volumes) = Default::default();
         ControlPlane {
             server: self.options.name.clone(),
             servers: self.member.as_ref().map(|member| self.servers(member)).unwrap_or_default(),
             is_store_full: self.member.as_ref().is_some_and(|member| member.maintenance().no_space()),
             certificates: if self.in_memory { Vec::new() } else { self.certificates() },
             backup: if self.in_memory { None } else { self.backup() },
-            location_faults: report.location_faults,
-            volumes: volumes
-                .map(|it| (it.name, Volume { unprotected: it.unprotected, failure: it.failure }))
-                .collect(),
+            location_faults,
+            volumes,
         }
     }
 

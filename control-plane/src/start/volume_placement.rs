@@ -12,7 +12,7 @@ pub struct VolumePlacement {
 }
 
 #[async_trait]
-impl operations::volumes::Placement for VolumePlacement {
+impl volume_backups::Placement for VolumePlacement {
     fn permissions(&self) -> Permissions {
         Relocation::permissions()
     }

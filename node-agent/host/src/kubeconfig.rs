@@ -13,16 +13,14 @@ use kube::{
     client::Body,
     config::{KubeConfigOptions, KubeconfigError},
 };
-use operations::{
-    files::failed,
-    volumes::{
-        admin::{Connection, Response},
-        resources::VolumeOperation,
-    },
-};
+use operations::files::failed;
 use registry::past::{self, PointInTime};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use volume_backups::{
+    admin::{Connection, Response},
+    resources::VolumeOperation,
+};
 
 /// The administrator's kubeconfig on a server.
 pub const KUBECONFIG: &str = "/etc/kontiki/kubeconfig";

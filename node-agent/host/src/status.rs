@@ -23,7 +23,6 @@ use operations::{
     },
     pki::Pki,
     upgrade::{Phase, Upgrade},
-    volumes,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{net::TcpStream, time::timeout};
@@ -67,7 +66,7 @@ pub struct Status {
     /// What the volume controller's checks found wrong with the backup location. Only on a server.
     pub backup_location_faults: Vec<String>,
     /// The local volumes and their backups. Only on a server.
-    pub volumes: Vec<volumes::Summary>,
+    pub volumes: Vec<volume_backups::Summary>,
     /// The phase and status message of the current or last upgrade. Only on a server.
     pub upgrade: Option<(Phase, String)>,
     /// Deviations from the cluster-wide settings. Only on an installed machine.
@@ -271,7 +270,7 @@ async fn collect_status(access: Result<Access, ProbeError>, server_dir: Option<&
             Ok(found) => status.upgrade = found.map(|found| (found.status.phase, found.status.message)),
             Err(why) => status.errors.push(format!("cannot read the upgrade: {why}")),
         }
-        let read = async { Ok(volumes::Report::read(&access.client.objects(&api).await?).await?) };
+        let read = async { Ok(volume_backups::Report::read(&access.client.objects(&api).await?).await?) };
         match with_timeout(&api, read).await {
             Ok(report) => {
                 status.has_remote_backups = report.is_remote.or(status.has_remote_backups);

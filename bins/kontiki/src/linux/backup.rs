@@ -12,8 +12,8 @@ use host::program;
 use operations::{
     ClusterAdmin,
     backup::{self, Key, Location, Options},
-    volumes::admin::Volumes,
 };
+use volume_backups::admin::Volumes;
 
 /// Create, list and verify server backups.
 ///

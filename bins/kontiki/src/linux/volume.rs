@@ -8,15 +8,13 @@ use host::{
     program, service,
     volumes::{self, State},
 };
-use operations::{
-    ClusterAdmin,
-    volumes::{
-        Summary,
-        admin::{Error, Observer, Volumes},
-        resources::{OperationSpec, OperationType, VolumeBackup},
-    },
-};
+use operations::ClusterAdmin;
 use store_ctl::Table;
+use volume_backups::{
+    Summary,
+    admin::{Error, Observer, Volumes},
+    resources::{OperationSpec, OperationType, VolumeBackup},
+};
 
 use super::{backup::KeyFlag, location::Location};
 use crate::cluster::Cluster;

@@ -49,7 +49,8 @@ impl Key {
 
     /// Computes the MAC that authenticates a volume's backup catalog. Nodes know the volume's restic
     /// repository password, but cannot derive the MAC from it.
-    pub(crate) fn catalog_mac(&self, volume: &str, json: &str) -> String {
+    #[doc(hidden)]
+    pub fn catalog_mac(&self, volume: &str, json: &str) -> String {
         hex(self.derive(&format!("catalog/{volume}/{json}")).as_ref())
     }
 

@@ -21,13 +21,13 @@ use super::{
 use crate::files::{create_dir, failed, free_bytes, write_private};
 
 /// The file with a location's identity, which the volume controller creates.
-pub(crate) const ID: &str = "/identity/id";
+pub const ID: &str = "/identity/id";
 /// The state file that names the directory in which this server last found an identity.
 const IDENTIFIED: &str = "identified-location";
 const PREFIX: &str = "kontiki-";
 const SUFFIX: &str = ".backup";
 /// Disk space that a backup must leave free: twice the free space that the store requires to accept writes.
-pub(crate) const FREE_BYTES_MIN: u64 = 512 << 20;
+pub const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// A directory, or a prefix in an S3 bucket. Its methods block, and must not be called from async code.
 pub struct Location {
@@ -215,7 +215,7 @@ impl Writer {
 
 /// Fails if a configured directory has lost the identity that this server has seen in it, as the mount point of
 /// a share does. This does not use the BackupLocation, because backups must work while the API is down.
-pub(crate) fn check_mounted(location: &str, data_dir: &Path) -> Result<(), Error> {
+pub fn check_mounted(location: &str, data_dir: &Path) -> Result<(), Error> {
     let (dir, record) = (Path::new(location), data_dir.join(STATE).join(IDENTIFIED));
     if location.contains("://") || std::path::absolute(data_dir).is_ok_and(|own| dir == own.join("backups")) {
         return Ok(());

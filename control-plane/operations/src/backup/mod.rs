@@ -31,7 +31,7 @@ pub mod probe;
 mod recovery;
 mod remote;
 pub mod restore;
-pub(crate) mod s3;
+pub mod s3;
 pub mod service;
 mod socket;
 #[cfg(test)]
@@ -48,8 +48,7 @@ pub use archive::{Manifest, Verified};
 pub use choice::choose;
 pub use error::Error;
 pub use key::Key;
-pub use location::{Entry, Location};
-pub(crate) use location::{FREE_BYTES_MIN, ID, check_mounted};
+pub use location::{Entry, FREE_BYTES_MIN, ID, Location, check_mounted};
 pub use recovery::{open_source, restore_into};
 pub use remote::is_remote;
 pub use s3::S3Error;
@@ -196,6 +195,7 @@ fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
     }
 }
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
+/// Encodes bytes as lowercase hexadecimal digits.
+pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

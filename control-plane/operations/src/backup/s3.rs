@@ -38,7 +38,8 @@ const PARTS_MAX: u64 = 9000;
 /// Maximum number of list pages, each with up to 1,000 objects.
 const PAGES_MAX: usize = 100;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout for one request.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// Retries a request twice after a transport or server error.
 const RETRY: RetryConfig = RetryConfig {
     backoff: BackoffConfig {
@@ -124,7 +125,7 @@ impl Bucket {
 
 /// Creates an S3 client. `options` overrides the `AWS_*` environment variables. If neither provides an access
 /// key, the instance role is used.
-pub(crate) fn connect(name: &str, options: &Options, response_bytes_max: usize) -> Result<AmazonS3, Error> {
+pub fn connect(name: &str, options: &Options, response_bytes_max: usize) -> Result<AmazonS3, Error> {
     // Not every S3 server has bulk deletion.
     let mut builder =
         AmazonS3Builder::from_env().with_bucket_name(name).with_retry(RETRY).with_disable_bulk_delete(true);
@@ -166,7 +167,7 @@ fn credentials(text: &str) -> Option<AwsCredential> {
 /// A request extension that disables buffering of a successful response. The caller must limit the time that
 /// it waits for the body.
 #[derive(Clone, Copy)]
-pub(crate) struct Unbuffered;
+pub struct Unbuffered;
 
 /// Sends requests with the shared HTTP client. The default `object_store` client would reject a self-signed
 /// CA used as a server certificate, send instance credential requests through the proxy, and read unbounded

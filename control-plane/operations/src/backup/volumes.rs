@@ -14,12 +14,7 @@ use std::{
 };
 
 use api::{Status, meta};
-use client::{
-    local_volumes::{PROVISIONER, REMOVED},
-    volume_backups::RESTORED,
-    volume_tasks::HOLD,
-    volumes::PROVISIONED_BY,
-};
+use client::local_volumes::REMOVED;
 use registry::Registry;
 use serde_json::Value;
 use tracing::warn;
@@ -34,22 +29,22 @@ pub(super) const MARKER: &str = "unchecked-volumes";
 const RETRIES: usize = 30;
 
 /// Cancels pending erasures and publishes the [`GENERATION`] at the first start after a restore. The server
-/// must not serve if this fails.
-pub async fn protect(data_dir: &Path, registry: &Registry) -> Result<(), Status> {
+/// must not serve if this fails. `mark` edits each PersistentVolume on behalf of a plugin.
+pub async fn protect(data_dir: &Path, registry: &Registry, mark: fn(&mut Value)) -> Result<(), Status> {
     let marker = data_dir.join("store").join(MARKER);
     if !marker.try_exists().map_err(Status::internal)? {
         return Ok(());
     }
     let generation = fs::read_to_string(&marker).map_err(Status::internal)?;
     let mut retries = 0..RETRIES;
-    while let Err(why) = edit_objects(registry, &generation).await {
+    while let Err(why) = edit_objects(registry, &generation, mark).await {
         retries.next().ok_or(why)?;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     fs::remove_file(marker).map_err(Status::internal)
 }
 
-async fn edit_objects(registry: &Registry, generation: &str) -> Result<(), Status> {
+async fn edit_objects(registry: &Registry, generation: &str, mark: fn(&mut Value)) -> Result<(), Status> {
     let (mut ending, mut claims) = (BTreeSet::new(), BTreeMap::new());
     let mut note_namespace = |namespace: &mut Value| {
         if meta::name(namespace) == "kube-system" {
@@ -69,7 +64,7 @@ async fn edit_objects(registry: &Registry, generation: &str) -> Result<(), Statu
     registry.edit_restored("persistentvolumeclaims", &mut note_claim).await?;
     let mut guard = |volume: &mut Value| {
         retain(volume, &claims);
-        mark_restored(volume);
+        mark(volume);
     };
     registry.edit_restored("persistentvolumes", &mut guard).await?;
     registry.edit_restored("nodes", &mut cancel_orders).await
@@ -92,17 +87,6 @@ fn retain(volume: &mut Value, claims: &BTreeMap<String, bool>) {
             volume = meta::name(volume),
             "a restored volume could have been erased; its reclaim policy is now Retain"
         );
-    }
-}
-
-/// Marks a local PersistentVolume as restored, because its data may have moved to another node since the
-/// backup. The mark also ends the volume's restored operations, which may already have run.
-pub(crate) fn mark_restored(volume: &mut Value) {
-    let Some(Value::Object(annotations)) = volume.pointer_mut("/metadata/annotations") else { return };
-    if annotations.get(PROVISIONED_BY).is_some_and(|name| name == PROVISIONER) {
-        let reason = "the cluster was restored, and the backup location has yet to confirm the volume's node";
-        annotations.insert(HOLD.to_owned(), reason.into());
-        annotations.insert(RESTORED.to_owned(), "true".into());
     }
 }
 

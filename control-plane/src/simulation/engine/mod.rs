@@ -47,5 +47,5 @@ pub use self::{
     world::{HostId, World},
 };
 pub(crate) use self::{failure::panicked, isolation::Exit, journal::Journal};
-#[cfg(feature = "rocksdb")]
+#[cfg(feature = "volume-backups")]
 pub use crate::start::volume_placement::VolumePlacement;

@@ -2,7 +2,7 @@
 
 use client::local_volumes::CREATED_ON;
 use node_agent::backup::Version;
-use operations::volumes::Summary;
+use volume_backups::Summary;
 
 use super::{Finding, Skip, Subject, Verdict};
 use crate::{

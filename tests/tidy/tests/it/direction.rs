@@ -45,6 +45,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
         ],
     ),
     ("multicluster", &["api", "client"]),
+    ("volume-backups", &["api", "client", "registry", "apiserver", "operations"]),
     ("chaos", &["api", "proto"]),
     ("history", &["api", "client", "registry", "apiserver"]),
     ("monitoring", &["proto", "api", "client", "registry", "apiserver"]),
@@ -86,6 +87,7 @@ const TESTS_MAY_USE: &[(&str, &[&str])] = &[
     ("client", &["registry", "apiserver", "store-client"]),
     ("runtime", &["node-agent"]),
     ("operations", &["kontiki"]),
+    ("volume-backups", &["kontiki"]),
     ("node", &["kontiki"]),
 ];
 

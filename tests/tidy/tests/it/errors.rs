@@ -6,7 +6,7 @@ use tidy::{
 };
 
 /// Directories in which even private code must not use `String` as an error type.
-const STRICT: [&str; 2] = ["control-plane/operations/", "node-agent/"];
+const STRICT: [&str; 3] = ["control-plane/operations/", "control-plane/volume-backups/", "node-agent/"];
 
 /// The line of each `String` error, and whether it is in a public signature.
 fn string_errors(tokens: &[Token<'_>]) -> Vec<(usize, bool)> {

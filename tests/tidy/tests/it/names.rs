@@ -156,6 +156,7 @@ const RULES: &[Rule] = &[
             "control-plane/operations/",
             "control-plane/routes/",
             "control-plane/src/",
+            "control-plane/volume-backups/",
             "node-agent/",
             "bins/",
             "tests/",

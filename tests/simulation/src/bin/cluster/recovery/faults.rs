@@ -3,9 +3,9 @@
 use anyhow::Result;
 use kontiki::client::refs;
 use kontiki::simulation::engine::{Direction, Fault, FaultTarget, Reach, Tree};
-use operations::volumes::resources::{OperationSpec, OperationType, Phase, VolumeOperation};
 use rand::Rng;
 use serde_json::{Value, json};
+use volume_backups::resources::{OperationSpec, OperationType, Phase, VolumeOperation};
 
 use super::Recovery;
 use super::limits::{DETECTION_MS, HANG_MS, LOSS_MS, NOT_READY_MS, PAUSE_MS, QUIET_MS, SKIP_MS};

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use operations::volumes::{CHECK_PERIOD, SAMPLE_PERIOD_S};
+use volume_backups::{CHECK_PERIOD, SAMPLE_PERIOD_S};
 
 /// Number of machines that can run a server.
 pub const SERVERS: usize = 3;

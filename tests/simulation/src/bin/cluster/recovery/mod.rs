@@ -26,9 +26,9 @@ use clap::ValueEnum;
 use kontiki::simulation::engine::{
     Cluster, Failure, Fault, FaultTarget, Node, Tree, World, generate_cluster_keys,
 };
-use operations::volumes::{Summary, resources::OperationType};
 use rand::Rng;
 use rand::seq::IteratorRandom;
+use volume_backups::{Summary, resources::OperationType};
 
 use self::limits::{
     BOOT_WRITES, ERASURE_MS, IDLE_MS, NODES, PAUSE_MS, QUIET_MS, SERVERS, SETTLE_MS, WINDOW_S,

@@ -6,9 +6,9 @@ use api::meta;
 use kontiki::Client;
 use kontiki::client::volume_tasks::HOLD;
 use kontiki::simulation::engine::{Failure, server};
-use operations::volumes::resources::{OperationSpec, OperationType};
-use operations::volumes::{self, Summary};
 use serde_json::Value;
+use volume_backups::Summary;
+use volume_backups::resources::{OperationSpec, OperationType};
 
 use super::Recovery;
 use super::limits::{
@@ -24,7 +24,7 @@ impl Recovery {
     /// Checks that each protected volume has a restorable backup that is as recent as reported.
     pub(super) fn check_protection(&mut self) -> Result<Vec<Summary>> {
         let (member, asked_ms) = (self.any_member(), self.model.lock().location.wall_ms());
-        let list = async { Ok(volumes::list(&Client::new(server::client([member]))).await?) };
+        let list = async { Ok(volume_backups::list(&Client::new(server::client([member]))).await?) };
         let summaries = self.drive(RECOVERY_MS, list)??;
         let (model, has_wrong_times) = (self.model.lock(), self.done.contains(&Operation::WrongClock));
         for Summary { name, backup_age_seconds, .. } in &summaries {

@@ -12,12 +12,13 @@ use apiserver::membership;
 use kontiki::simulation::engine::server::{PEER_PORT, Server, address, peer};
 use kontiki::simulation::engine::{self, Failure, Fault, FaultTarget, Tree, VolumePlacement, World};
 use kontiki::{Builder, Component};
-use operations::{files::write_private, lineage, rotation, volumes::Controller};
+use operations::{files::write_private, lineage, rotation};
 use raft::disk::SimDisk;
 use rand::Rng;
 use serde_json::{Value, json};
 use store::engine::memory::MemoryEngine;
 use store::engine::{Batch, Engine};
+use volume_backups::Controller;
 
 use super::limits::{
     BACKUP_INTERVAL, ELECTION_MS, IDLE_MS, QUIET_MS, RECOVERY_MS, RETRY_MS, SERVERS, WINDOW_S,

@@ -2,9 +2,9 @@
 
 use anyhow::Result;
 use api::meta;
-use operations::volumes::resources::{OperationSpec, OperationType, Phase, VolumeOperation};
 use rand::Rng;
 use serde_json::{Value, json};
+use volume_backups::resources::{OperationSpec, OperationType, Phase, VolumeOperation};
 
 use super::Recovery;
 use super::limits::{NOTICE_MS, OPERATION_MS, POLL_MS, RETRY_MS};

@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kontiki::async_trait;
-use operations::volumes::{Catalog, Error, Files, Probe, Repositories, SAMPLE_PERIOD_S};
 use tokio::time::sleep;
+use volume_backups::{Catalog, Error, Files, Probe, Repositories, SAMPLE_PERIOD_S};
 
 use super::history::Write;
 use super::repository::{Damage, Repository, Snapshot};

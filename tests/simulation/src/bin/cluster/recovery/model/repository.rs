@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use operations::volumes::{Catalog, Files};
+use volume_backups::{Catalog, Files};
 
 use super::history::Write;
 
