@@ -23,7 +23,7 @@ pub struct Catalog {
     /// The unknown snapshots that existed when the catalog was rebuilt. They may be backups, so they are kept.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unknown: Vec<String>,
-    /// When unused data was last removed, in Unix seconds.
+    /// When unused data was last removed, or unverified duplicates prevented that, in Unix seconds.
     pub pruned: i64,
     /// When a backup was last found damaged, in Unix seconds.
     pub damage_found: i64,

@@ -3,6 +3,9 @@
 //!
 //! Two paths extend the protocol: `NAME/password`, and `NAME/refusal`, which explains a refused upload, because
 //! restic reports only the status code.
+//!
+//! Like restic's own append-only server, this module treats files as opaque. A node can add any file whose name
+//! is its hash, but can neither replace nor delete one, except for locks.
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -117,12 +120,9 @@ impl From<Error> for Status {
         // Log the error here, because restic reports only the status code.
         tracing::warn!(error = chain(&error), "cannot serve a volume's repository");
         // restic does not retry a forbidden request.
-        if is_final(&error) { forbidden(&chain(&error)) } else { Self::unavailable(chain(&error)) }
+        let is_final = matches!(error, Error::Full | Error::OverQuota(_));
+        if is_final { forbidden(&chain(&error)) } else { Self::unavailable(chain(&error)) }
     }
-}
-
-fn is_final(error: &Error) -> bool {
-    matches!(error, Error::Full | Error::OverQuota(_) | Error::InvalidUpload(_) | Error::Corrupt(_))
 }
 
 pub(super) fn grant(task: &VolumeTask, node: &str, wanted: &str) -> Option<Grant> {
@@ -204,13 +204,6 @@ pub(super) async fn execute(
                 return Err(Status::bad_request("the name is not the SHA-256 of the content"));
             }
             quotas.charge(storage, volume, task, body.len() as u64).await?;
-            let checked = Box::pin(storage.check_upload(volume, kind, id, body.clone())).await;
-            if let Err(error) = &checked
-                && is_final(error)
-            {
-                quotas.set_refusal(volume, error);
-            }
-            checked?;
             if kind == "locks" {
                 storage.write(&format!("{volume}/{NODE_LOCKS}/{id}"), Bytes::new()).await?;
             }

@@ -112,8 +112,11 @@ pub enum Error {
     OverQuota(String),
     #[error("some of the new backup's data is missing from the backup location")]
     Incomplete,
-    #[error("the server refused a file of the backup, because {0}")]
-    InvalidUpload(&'static str),
+    #[error(
+        "the repository was not pruned, because it has duplicate data that could not be verified. A compromised \
+         node may have uploaded false copies; run `restic check --read-data`"
+    )]
+    UnverifiedDuplicates(#[source] Box<Error>),
     #[error("{0} in the volume's repository is corrupt")]
     Corrupt(String),
     #[error(

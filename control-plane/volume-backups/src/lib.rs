@@ -15,7 +15,8 @@
 //! 1. A volume switches to a new copy in one update of its PersistentVolume, after that copy is complete. An
 //!    earlier failure leaves the old copy in use.
 //! 2. A node can access a volume's restic repository only while it has a VolumeTask for that repository, and
-//!    cannot delete or overwrite a backup.
+//!    cannot delete or overwrite a backup. It is trusted with the contents of the backups that it adds, but
+//!    those do not influence retention, and a prune never keeps a false copy of earlier data.
 //! 3. Only snapshots in the repository's catalog are restored. The catalog also records which copy of the
 //!    volume is valid, so a cluster that was restored to an older state can be corrected.
 //!

@@ -66,13 +66,6 @@ impl Quotas {
         Ok(())
     }
 
-    /// Records why an upload was refused after it had been charged.
-    pub(super) fn set_refusal(&self, volume: &str, error: &Error) {
-        if let Some(own) = self.0.lock().get_mut(volume) {
-            own.refusal = error.to_string();
-        }
-    }
-
     /// Returns why an upload of the task was refused, or an empty string.
     pub(super) fn refusal(&self, volume: &str, task: &str) -> String {
         self.0

@@ -56,6 +56,7 @@ pub trait Repositories: Send + Sync {
     async fn repair_index(&self, volume: &str) -> Result<(), Error>;
     /// Returns whether the index has all data of a snapshot, regardless of whether the packs exist.
     async fn is_indexed(&self, volume: &str, snapshot: &str) -> Result<bool, Error>;
-    /// Deletes the data that no snapshot refers to. Fails if a snapshot is incomplete.
+    /// Deletes the data that no snapshot refers to. Fails if a snapshot is incomplete, or with
+    /// [`Error::UnverifiedDuplicates`]. The caller ensures that no node is writing.
     async fn prune(&self, volume: &str) -> Result<(), Error>;
 }

@@ -1,7 +1,13 @@
 //! Deletes expired backups, and the leftovers of first passes and failed backups. No other module deletes
 //! backups.
 
-use client::{clock, error::chain, events::EventType, refs, volume_tasks::Action};
+use client::{
+    clock,
+    error::chain,
+    events::EventType,
+    refs,
+    volume_tasks::{Action, VolumeTask},
+};
 use futures::FutureExt as _;
 use tracing::warn;
 
@@ -63,28 +69,36 @@ impl Repository {
     }
 
     async fn prune(&self, shared: &Shared) -> Result<(), Error> {
+        // A node can reopen a finished task until that is deleted, and add a false copy after the verification.
+        if !self.uploads(shared).await?.is_empty() {
+            return Ok(());
+        }
         self.state.lock().checked = None;
-        match shared.location.repositories.prune(&self.volume).await {
-            Ok(()) => {
-                let now = clock::now().as_second();
-                update(shared, &self.volume, |catalog| {
-                    (catalog.pruned, catalog.has_leftovers) = (now, false)
-                })
+        let result = shared.location.repositories.prune(&self.volume).await;
+        // Another verification would read the whole repository again, so it waits for the next daily prune.
+        if matches!(result, Ok(()) | Err(Error::UnverifiedDuplicates(_))) {
+            let now = clock::now().as_second();
+            update(shared, &self.volume, |catalog| (catalog.pruned, catalog.has_leftovers) = (now, false))
                 .await?;
-            }
-            // Backups can continue while there is space.
-            Err(error) => self.warn(shared, "VolumePruneFailed", &error),
+        }
+        // Backups can continue while there is space.
+        if let Err(error) = result {
+            self.warn(shared, "VolumePruneFailed", &error);
         }
         self.check(shared, None).await.map(drop)
     }
 
     /// Removes the locks that interrupted processes left behind, unless a node is writing.
     pub(super) async fn unlock(&self, shared: &Shared) -> Result<(), Error> {
-        let is_writing = tasks::list(&shared.client, &self.volume).await?.iter().any(|task| {
-            matches!(task.spec.action, Action::Backup { .. } | Action::SendDelta { .. })
-                && !task.is_finished()
-        });
+        let is_writing = self.uploads(shared).await?.iter().any(|task| !task.is_finished());
         if is_writing { Ok(()) } else { shared.location.repositories.unlock(&self.volume).await }
+    }
+
+    /// Reads the tasks that let a node write to the repository, including the finished ones.
+    async fn uploads(&self, shared: &Shared) -> Result<Vec<VolumeTask>, Error> {
+        let mut tasks = tasks::list(&shared.client, &self.volume).await?;
+        tasks.retain(|task| matches!(task.spec.action, Action::Backup { .. } | Action::SendDelta { .. }));
+        Ok(tasks)
     }
 
     pub(super) fn warn(&self, shared: &Shared, reason: &str, error: &Error) {

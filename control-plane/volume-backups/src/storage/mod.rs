@@ -1,11 +1,7 @@
 //! The files of the backup location, in a directory or an S3 bucket. Paths are relative to `LOCATION/volumes`,
 //! or to `LOCATION` if they start with a slash. Callers validate them.
 
-mod contents;
 mod directory;
-mod duplicates;
-mod format;
-mod frame;
 mod keys;
 mod restic;
 
@@ -74,12 +70,9 @@ pub(super) struct Storage {
     processes: Semaphore,
     /// Prunes take turns, so that they leave processes for the checks that pods wait for.
     prunes: Semaphore,
-    /// Uploads wait for a master key, so reading it must not queue behind the long-running `processes`.
-    key_reads: Semaphore,
-    /// Limits the cores that verify uploaded packs.
-    verifications: Arc<Semaphore>,
+    /// Prunes that read all data can take hours, so they queue separately: backups wait for the other prunes.
+    long_prunes: Semaphore,
     client: Mutex<Option<(Instant, AmazonS3)>>,
-    indexes: duplicates::Indexes,
 }
 
 /// A file in a listing, as restic's protocol describes it.
@@ -114,18 +107,14 @@ impl Storage {
             threads: Threads::new(),
             processes: Semaphore::new(PROCESSES_MAX),
             prunes: Semaphore::new(1),
-            key_reads: Semaphore::new(2),
-            verifications: Arc::new(Semaphore::new(PROCESSES_MAX)),
+            long_prunes: Semaphore::new(1),
             client: Mutex::default(),
-            indexes: duplicates::Indexes::default(),
         }
     }
 
-    /// Periodically records this server's backup key and its use of the directory, and evicts cached indexes.
-    /// Never returns.
+    /// Periodically records this server's backup key and its use of the directory. Never returns.
     pub(super) async fn maintain(self: Arc<Self>) {
         loop {
-            self.indexes.evict_idle();
             if let Err(error) = self.keys().await.and(self.announce().await) {
                 tracing::debug!(error = client::error::chain(&error), "cannot prepare volume backups");
             }

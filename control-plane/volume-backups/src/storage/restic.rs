@@ -1,7 +1,9 @@
 //! Implements [`Repositories`] with files and with restic 0.14 or later. Decisions use only restic's exit code
-//! and JSON output.
+//! and machine-readable output.
 
 use std::{
+    collections::BTreeSet,
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
     io::{self, Write as _},
     process::Stdio,
     time::Duration,
@@ -12,7 +14,10 @@ use bytes::Bytes;
 use client::error::chain;
 use operations::backup::{ID, Key, hex};
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader},
+    process::ChildStdout,
+};
 
 use super::{NODE_LOCKS, Storage, hash};
 use crate::{Catalog, Error, Files, Probe, Repositories};
@@ -24,6 +29,11 @@ const LOCK_SECONDS_MAX: i64 = 15 * 60;
 const TIMEOUT: Duration = Duration::from_secs(3600);
 /// How much of restic's output is kept.
 const OUTPUT_BYTES_MAX: u64 = 900;
+/// How much data a full read must cover per [`TIMEOUT`]: about 10 MB per second.
+const READ_BYTES_MIN: u64 = 32 << 30;
+/// The number of blobs that are searched for duplicates, each in about 15 bytes of memory. A larger repository
+/// is assumed to have some.
+const BLOBS_MAX: usize = 20_000_000;
 
 #[async_trait]
 impl Repositories for Storage {
@@ -134,20 +144,41 @@ impl Repositories for Storage {
     }
 
     async fn prune(&self, volume: &str) -> Result<(), Error> {
-        let _turn = self.prunes.acquire().await;
-        // Repacking writes before it deletes, so it must fit into the space that is left.
-        let limit = self.available_bytes().await?.map(|bytes| format!("--max-repack-size={}", bytes / 2));
-        let arguments: Vec<&str> = ["prune"].into_iter().chain(limit.as_deref()).collect();
-        self.run(volume, &arguments).await.map(drop)
+        let turn = self.prunes.acquire().await;
+        let (key, list) = (self.key(volume).await?, ["list", "blobs", "--no-lock"]);
+        if !self.execute(volume, &key, &list, "", TIMEOUT, has_repeated_line).await? {
+            return self.run_prune(volume, &[], TIMEOUT).await;
+        }
+        drop(turn);
+        self.prune_duplicates(volume).await
     }
 }
 
 impl Storage {
-    /// Returns a repository's master key as JSON.
-    pub(super) async fn master_key(&self, volume: &str) -> Result<Vec<u8>, Error> {
-        let key = self.key(volume).await?;
-        let _turn = self.key_reads.acquire().await;
-        self.execute(volume, &key, &["cat", "masterkey", "--no-lock"], "").await
+    /// Prunes a repository in which a blob has several copies, and fails unless they are all intact.
+    ///
+    /// A prune keeps any one copy of a blob without reading it, so a false copy from a compromised node could
+    /// replace the data of an earlier backup. Otherwise, only interrupted prunes and repairs leave duplicates,
+    /// so the full read is rare.
+    async fn prune_duplicates(&self, volume: &str) -> Result<(), Error> {
+        let _turn = self.long_prunes.acquire().await;
+        let bytes: u64 = self.files(volume).await?.values().sum();
+        let timeout = TIMEOUT.saturating_mul(u32::try_from(1 + bytes / READ_BYTES_MIN).unwrap_or(u32::MAX));
+        let (key, check) = (self.key(volume).await?, ["check", "--no-lock", "--read-data"]);
+        let read = self.execute(volume, &key, &check, "", timeout, head).await;
+        read.map_err(|error| Error::UnverifiedDuplicates(error.into()))?;
+        // Duplicates that remained would make the next prune read all data again. Removing them can rewrite
+        // most of the repository.
+        self.run_prune(volume, &["--max-unused=0"], timeout).await
+    }
+
+    async fn run_prune(&self, volume: &str, flags: &[&str], timeout: Duration) -> Result<(), Error> {
+        // Repacking writes before it deletes, so it must fit into the space that is left.
+        let limit = self.available_bytes().await?.map(|bytes| format!("--max-repack-size={}", bytes / 2));
+        let mut arguments = vec!["prune"];
+        arguments.extend_from_slice(flags);
+        arguments.extend(limit.as_deref());
+        self.execute(volume, &self.key(volume).await?, &arguments, "", timeout, head).await.map(drop)
     }
 
     async fn run(&self, volume: &str, arguments: &[&str]) -> Result<Vec<u8>, Error> {
@@ -162,17 +193,20 @@ impl Storage {
         arguments: &[&str],
         input: &str,
     ) -> Result<Vec<u8>, Error> {
-        let _process = self.processes.acquire().await;
-        self.execute(volume, key, arguments, input).await
+        self.execute(volume, key, arguments, input, TIMEOUT, head).await
     }
 
-    async fn execute(
+    /// Runs restic, and passes its output to `read`, which must consume all of it.
+    async fn execute<T, F: Future<Output = io::Result<T>>>(
         &self,
         volume: &str,
         key: &Key,
         arguments: &[&str],
         input: &str,
-    ) -> Result<Vec<u8>, Error> {
+        timeout: Duration,
+        read: fn(ChildStdout) -> F,
+    ) -> Result<T, Error> {
+        let _process = self.processes.acquire().await;
         let mut command = self.restic(volume, key).await?;
         command.args(arguments).env("GOMAXPROCS", "1").stdout(Stdio::piped()).stderr(Stdio::piped());
         let run = async {
@@ -180,9 +214,10 @@ impl Storage {
             writer.write_all(input.as_bytes())?;
             drop(writer);
             let mut child = command.stdin(stdin).spawn()?;
-            tokio::try_join!(head(child.stdout.take()), head(child.stderr.take()), child.wait())
+            let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
+            tokio::try_join!(read(stdout), head(stderr), child.wait())
         };
-        let result = tokio::time::timeout(TIMEOUT, run).await.map_err(io::Error::from).flatten();
+        let result = tokio::time::timeout(timeout, run).await.map_err(io::Error::from).flatten();
         let (output, message, status) = result.map_err(Error::Restic)?;
         let message = String::from_utf8_lossy(&message);
         let message =
@@ -199,11 +234,19 @@ fn if_successful(result: Result<Vec<u8>, Error>) -> Result<Option<Vec<u8>>, Erro
     }
 }
 
-async fn head(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
+async fn head(mut pipe: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
     let mut head = Vec::new();
-    if let Some(mut pipe) = pipe {
-        (&mut pipe).take(OUTPUT_BYTES_MAX).read_to_end(&mut head).await?;
-        tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
-    }
+    (&mut pipe).take(OUTPUT_BYTES_MAX).read_to_end(&mut head).await?;
+    tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await?;
     Ok(head)
+}
+
+/// Returns false only if all lines are different.
+async fn has_repeated_line(pipe: ChildStdout) -> io::Result<bool> {
+    let (mut lines, mut hashes, mut is_found) = (BufReader::new(pipe).lines(), BTreeSet::new(), false);
+    while let Some(line) = lines.next_line().await? {
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(line);
+        is_found = is_found || hashes.len() >= BLOBS_MAX || !hashes.insert(hash);
+    }
+    Ok(is_found)
 }

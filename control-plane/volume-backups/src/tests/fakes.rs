@@ -61,6 +61,7 @@ pub(super) struct World {
     pub(super) is_restic_failing: bool,
     pub(super) unreadable: &'static str,
     pub(super) prunes: usize,
+    pub(super) has_false_copies: bool,
     pub(super) unfit_node: &'static str,
     /// Whether a disruption budget refuses dry runs, and real evictions.
     pub(super) refuses_evictions: (bool, bool),
@@ -217,7 +218,11 @@ impl Repositories for Fakes {
     }
 
     async fn prune(&self, _: &str) -> Result<(), Error> {
-        self.world.lock().prunes += 1;
+        let mut world = self.world.lock();
+        world.prunes += 1;
+        if world.has_false_copies {
+            return Err(Error::UnverifiedDuplicates(Error::Incomplete.into()));
+        }
         Ok(())
     }
 }

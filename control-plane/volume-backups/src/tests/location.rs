@@ -1,6 +1,6 @@
 //! Tests of the checks of the backup location.
 
-use client::volume_backups::RESTORED;
+use client::{volume_backups::RESTORED, volume_tasks::VolumeTask};
 use k8s_openapi::{
     api::{core::v1::PersistentVolume, discovery::v1::EndpointSlice},
     apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
@@ -78,6 +78,39 @@ async fn an_incomplete_backup_is_not_recorded_and_its_leftovers_are_pruned() {
     assert_eq!(backups(&mut cluster).await, "a1 Checked, b2 Checked");
     let world = cluster.world();
     assert!(world.snapshots.len() == 2 && world.prunes > 0 && !world.catalogs["v"].has_leftovers);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_prune_waits_for_the_deletion_of_a_finished_upload_task() {
+    let mut cluster = backed_up().await;
+    cluster.request(json!({"type": "Backup"})).await;
+    let task = cluster.until(is_upload).await;
+    cluster.merge::<VolumeTask>(&task, json!({"metadata": {"finalizers": ["example.com/slow"]}})).await;
+    cluster.finish().await;
+    let before = cluster.world().prunes;
+    assert_eq!(prunes_after_failed_backup(&mut cluster).await, before);
+    cluster.merge::<VolumeTask>(&task, json!({"metadata": {"finalizers": null}})).await;
+    assert_eq!(prunes_after_failed_backup(&mut cluster).await, before + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn false_copies_neither_stop_backups_nor_cause_repeated_full_reads() {
+    let mut cluster = backed_up().await;
+    cluster.world().has_false_copies = true;
+    let before = cluster.world().prunes;
+    assert_eq!(prunes_after_failed_backup(&mut cluster).await, before + 1);
+    cluster.back_up("v", "c").await;
+    assert_eq!(backups(&mut cluster).await, "a1 Checked, b2 Checked, c3 Checked");
+    assert_eq!(cluster.world().prunes, before + 1);
+}
+
+/// Lets a new leader clean up the leftovers of a backup, and returns the total number of prunes.
+async fn prunes_after_failed_backup(cluster: &mut Cluster) -> usize {
+    cluster.stop_controller();
+    cluster.world().catalogs.get_mut("v").unwrap().has_leftovers = true;
+    cluster.reconcile().await;
+    tokio::time::sleep(3 * CHECK_PERIOD).await;
+    cluster.world().prunes
 }
 
 #[tokio::test(start_paused = true)]

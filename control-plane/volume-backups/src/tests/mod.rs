@@ -3,7 +3,6 @@
 mod admin;
 mod cluster;
 mod fakes;
-pub(super) mod forgery;
 mod location;
 mod moves;
 mod repository;
