@@ -3,6 +3,7 @@
 
 mod directory;
 mod keys;
+mod process;
 mod restic;
 
 use std::{
@@ -44,7 +45,7 @@ pub(super) const FILE_BYTES_MAX: usize = 32 << 20;
 const CHUNK_BYTES: u64 = 512 << 10;
 /// Maximum number of files in a listing: enough for 4 TB in 8 MiB packs.
 const FILES_MAX: usize = 500_000;
-/// Maximum number of restic processes, each of which uses one core.
+/// Maximum number of restic processes, each of which uses one core and an equal share of the memory at most.
 const PROCESSES_MAX: usize = 4;
 /// How long an S3 client is used before its credentials file is read again.
 const CLIENT_LIFETIME: Duration = Duration::from_secs(60);

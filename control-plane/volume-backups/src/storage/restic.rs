@@ -19,7 +19,7 @@ use tokio::{
     process::ChildStdout,
 };
 
-use super::{NODE_LOCKS, Storage, hash};
+use super::{NODE_LOCKS, Storage, hash, process};
 use crate::{Catalog, Error, Files, Probe, Repositories};
 
 /// The maximum age of a restic repository lock that is still in use. restic renews its lock every five
@@ -213,7 +213,9 @@ impl Storage {
             let (stdin, mut writer) = io::pipe()?;
             writer.write_all(input.as_bytes())?;
             drop(writer);
-            let mut child = command.stdin(stdin).spawn()?;
+            command.stdin(stdin);
+            let mut process = process::spawn(command).await?;
+            let child = &mut process.child;
             let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are piped");
             tokio::try_join!(read(stdout), head(stderr), child.wait())
         };
