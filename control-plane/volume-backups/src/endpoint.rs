@@ -23,6 +23,7 @@ use client::{
 use futures::TryStreamExt as _;
 use http::{HeaderValue, header};
 use registry::Caller;
+use tokio::time::Instant;
 
 use super::{
     Error, Repositories as _,
@@ -38,9 +39,9 @@ const KINDS: [&str; 5] = ["data", "index", "keys", "locks", "snapshots"];
 const CALLS_MAX: usize = 16;
 /// Maximum number of ranges being streamed. Each holds a chunk or an S3 connection.
 const STREAMS_MAX: usize = 256;
-/// Delays before rechecking whether a node may access a restic repository. The node can see the VolumeTask
-/// that grants access before this server's cache does, and restic does not retry a denied request.
-const CACHE_WAITS_MS: [u64; 4] = [20, 100, 400, 1500];
+/// How long a request waits for access to a restic repository. The node can see the VolumeTask that grants
+/// access before this server's cache does, and restic does not retry a denied request.
+const CACHE_WAIT: Duration = Duration::from_secs(2);
 
 pub(super) struct Endpoint {
     pub(super) access: Access,
@@ -66,7 +67,7 @@ impl Service for Endpoint {
         let Some(node) = identity::node_of(&call.caller.user, &call.caller.groups) else {
             return Err(forbidden("only nodes can access a repository"));
         };
-        let mut waits = CACHE_WAITS_MS.into_iter();
+        let (started, mut backoff) = (Instant::now(), retry::FAILOVER.backoff());
         loop {
             if let Some(grant) = self.find_grant(node, volume)? {
                 if path == "password" {
@@ -74,8 +75,10 @@ impl Service for Endpoint {
                 }
                 return execute(&self.storage, &self.quotas, &grant, volume, path, &call).await;
             }
-            let wait = waits.next().ok_or_else(|| forbidden("the node has no task for this repository"))?;
-            tokio::time::sleep(Duration::from_millis(wait)).await;
+            if started.elapsed() >= CACHE_WAIT {
+                return Err(forbidden("the node has no task for this repository"));
+            }
+            backoff.wait().await;
         }
     }
 

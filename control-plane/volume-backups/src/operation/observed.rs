@@ -1,6 +1,6 @@
 //! The input and the output of the plan, and the steps that all phases share. Times are in seconds.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{
     error::chain,
@@ -8,6 +8,7 @@ use client::{
     volume_tasks::{self as task, Spec, VolumeTask},
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use retry::Policy;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
@@ -23,7 +24,7 @@ use crate::{
 /// Enough for a restore to find a backup damaged, switch to another copy, and survive one more failure.
 pub(super) const ATTEMPTS_MAX: u32 = 5;
 /// The wait before the second attempt. It doubles with each further one.
-const BACKOFF: i64 = 5;
+const BACKOFF: Policy = Policy::exact(Duration::from_secs(5), Duration::from_secs(40));
 /// How long an operation may go without progress. A node that transfers data reports progress all the time.
 pub(super) const STALL: i64 = 600;
 /// The same limit for the checks of a repository, which report none. It does not apply while pods are down.
@@ -162,8 +163,8 @@ impl Observed {
     }
 
     pub(super) fn back_off(&self, reason: &str) -> Step {
-        let attempts = self.status().attempts.min(ATTEMPTS_MAX);
-        if attempts > 1 && self.idle() < BACKOFF << (attempts - 2) {
+        let attempts = self.status().attempts;
+        if attempts > 1 && self.idle().unsigned_abs() < BACKOFF.delay(attempts - 1).as_secs() {
             return Err(Action::Wait(format!("waiting to try again: {reason}")));
         }
         Ok(())

@@ -1,15 +1,11 @@
 //! Installs the CustomResourceDefinitions.
 
-use std::time::Duration;
-
-use client::{Client, Error, backoff::Backoff, crd, error::chain, volume_tasks::VolumeTask};
+use client::{Client, Error, crd, error::chain, volume_tasks::VolumeTask};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use serde_json::{Value, json};
 use tracing::warn;
 
 use super::{BackupLocation, VolumeBackup, VolumeOperation};
-
-const RETRY: Backoff = Backoff { first: Duration::from_millis(100), max: Duration::from_secs(5) };
 
 /// The names of the definitions.
 pub(crate) const DEFINITIONS: [&str; 4] = [
@@ -39,7 +35,7 @@ pub(crate) async fn install(client: &Client) {
                 warn!(error = chain(&error), "cannot install the resources of volume backups; will try again")
             }
         }
-        tokio::time::sleep(RETRY.after(failures)).await;
+        tokio::time::sleep(retry::RECONNECT.delay(failures)).await;
     }
 }
 

@@ -3,9 +3,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use client::{
-    backoff::Backoff, local_volumes::CREATED_ON, refs, volume_backups::SOURCE, volumes::annotation,
-};
+use client::{local_volumes::CREATED_ON, refs, volume_backups::SOURCE, volumes::annotation};
+use retry::Policy;
 
 use super::view::{View, Volume};
 use crate::{
@@ -15,9 +14,9 @@ use crate::{
 };
 
 /// The delay after failures that did not affect the pods.
-const RETRY: Backoff = Backoff { first: Duration::from_secs(10), max: Duration::from_secs(300) };
+const RETRY: Policy = Policy::exact(Duration::from_secs(10), Duration::from_secs(300));
 /// The delay after failures that froze the pods, because each attempt may be an outage.
-const FREEZE_RETRY: Backoff = Backoff { first: Duration::from_secs(900), max: Duration::from_secs(8 * 3600) };
+const FREEZE_RETRY: Policy = Policy::exact(Duration::from_secs(900), Duration::from_secs(8 * 3600));
 /// A shorter freeze, such as the one for a reflink copy, is no outage.
 const LONG_FREEZE_MS: u64 = 1000;
 /// How long the effects of an operation may take to appear in VolumeBackups and in the reports of nodes.
@@ -119,7 +118,7 @@ fn has_backed_off(view: &View, volume: &Volume, type_: OperationType) -> bool {
         .filter(|one| one.spec.type_ == type_)
         .partition(|one| one.status.frozen_milliseconds >= LONG_FREEZE_MS);
     [(FREEZE_RETRY, freezes), (RETRY, others)].iter().all(|(backoff, failures)| {
-        let delay = backoff.after(u32::try_from(failures.len()).unwrap_or(u32::MAX));
+        let delay = backoff.delay(u32::try_from(failures.len()).unwrap_or(u32::MAX));
         failures.first().is_none_or(|last| view.idle(last).unsigned_abs() >= delay.as_secs())
     })
 }
