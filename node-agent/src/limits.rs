@@ -337,8 +337,8 @@ pub const SERVER_CONNECTIONS_MAX: usize = 4096;
 /// Maximum tunneled connections that wait for the agent's server. Fits an API server's user streams, and
 /// leaves room in its tunnel for webhooks while the agent restarts.
 pub const SERVER_LOCAL_BACKLOG_MAX: usize = 768;
-/// Maximum connections without an authorized client certificate. A single client IP may hold 768 of them, so
-/// that an API server can open all its streams at once.
+/// Maximum connections without an authorized client certificate. A further connection evicts an old one. An
+/// API server that opens all its streams at once stays within the newer half, which is never evicted.
 pub const SERVER_UNVERIFIED_CONNECTIONS_MAX: usize = SERVER_CONNECTIONS_MAX / 2;
 /// Maximum request header size on a connection without an authorized client certificate. Fits any bearer
 /// token.

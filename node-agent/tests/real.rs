@@ -177,9 +177,15 @@ async fn logs_and_exec_reach_it(stage: &mut Stage) {
 }
 
 async fn one_anonymous_client_cannot_take_all_connections(stage: &Stage) {
-    assert_eq!(stage.hold_connections(false, 800).await.len(), 800, "the API server is not limited");
-    let held = stage.hold_connections(true, 1000).await;
-    assert!((640..1000).contains(&held.len()), "{} connections", held.len());
+    let mut authorized = stage.hold_connections(false, 800).await;
+    assert_eq!(authorized.len(), 800, "the API server is not limited");
+    let mut anonymous = stage.hold_connections(true, 2100).await;
+    let is_closed = async |stream: &mut tokio_rustls::client::TlsStream<_>| {
+        let read = tokio::io::AsyncReadExt::read_u8(stream);
+        tokio::time::timeout(std::time::Duration::from_secs(1), read).await.is_ok()
+    };
+    assert!(is_closed(&mut anonymous[0]).await, "the oldest anonymous connection is evicted");
+    assert!(!is_closed(&mut anonymous[2099]).await && !is_closed(&mut authorized[799]).await);
     assert_eq!(stage.fetch("/pods", &[]).await.0, 200);
 }
 

@@ -437,10 +437,6 @@ pub const CERTIFICATE_RELOAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between checks of the certificate files in the absence of handshakes.
 pub const CERTIFICATE_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// At the connection limit, how long a new connection waits for an evicted connection to release its slot.
-/// The wait is short because the slot is released as soon as the evicted connection's task runs.
-pub const SLOT_TIMEOUT: Duration = Duration::from_millis(250);
-
 /// Maximum number of peer connections. Each peer needs a few; the rest is headroom for reconnects before dead
 /// connections are detected.
 pub const PEER_CONNECTIONS_MAX: usize = 1024;
@@ -451,15 +447,6 @@ pub const PEER_FILES_DIVISOR: usize = 8;
 
 /// File descriptors that connections may not use: those of the engine and the log, plus a margin.
 pub const FILES_RESERVED: u64 = ENGINE_OPEN_FILES_MAX as u64 + 256;
-
-/// Idle time before TCP keepalive probes start.
-pub const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
-
-/// Interval between TCP keepalive probes. The kernel drops the connection after nine unanswered probes.
-pub const TCP_PROBE_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Delay after a failed accept, which usually means that file descriptors are exhausted.
-pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Minimum interval between log messages about the same problem.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(10);

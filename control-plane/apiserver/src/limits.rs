@@ -178,21 +178,6 @@ pub const CONNECTIONS_MAX: usize = 16_384;
 /// legitimate traffic does not open thousands of connections per second.
 pub const UNAUTHENTICATED_CONNECTIONS_MAX: usize = 4_096;
 
-/// The authenticated connection limit is divided by this value to give the number reserved for
-/// administrators.
-pub const CONNECTIONS_RESERVE_DIVISOR: usize = 32;
-
-/// File descriptors that connections leave to the rest of the process, or a quarter of a smaller limit. The
-/// store stops if it cannot open a file.
-pub const FILES_RESERVED: u64 = 512;
-
-/// Delay after a failed or refused connection, in which other connections can close.
-pub const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-
-/// Maximum number of connections that were evicted by the connection limits but are still closing. Beyond
-/// this, new connections wait in the kernel's backlog.
-pub const CLOSING_MAX: usize = 512;
-
 /// Maximum concurrent streams per HTTP/2 connection. client-go multiplexes all its watches on one connection.
 pub const HTTP2_STREAMS_MAX: u32 = 1000;
 
@@ -219,12 +204,6 @@ pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Timeout for a peer to acknowledge a ping.
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Idle time before TCP keepalive probes start. HTTP/2 pings are more frequent, so their connections get none.
-pub const TCP_KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
-
-/// Interval between TCP keepalive probes. By default, Linux closes the connection after nine unanswered ones.
-pub const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Grace period for in-flight requests after shutdown starts.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);

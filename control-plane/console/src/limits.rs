@@ -7,8 +7,6 @@ use std::time::Duration;
 pub const UNAUTHENTICATED_CONNECTIONS_MAX: usize = 256;
 /// Maximum authenticated connections, shared among tenants. A browser needs one, plus one per shell.
 pub const USER_CONNECTIONS_MAX: usize = 512;
-/// Maximum open sockets, including evicted ones that are still closing.
-pub const SOCKETS_MAX: usize = UNAUTHENTICATED_CONNECTIONS_MAX + USER_CONNECTIONS_MAX + 64;
 /// Timeout for a TLS handshake and for reading a sign-in request body.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The HTTP/1.1 header read timeout and the HTTP/2 ping interval.
@@ -17,7 +15,7 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const STREAMS_MAX: u32 = 100;
 /// Maximum size of the request headers, which include cookies of other applications on the same host.
 pub const HEAD_BYTES_MAX: u32 = 32 * 1024;
-/// Delay before retrying a failed bind or accept.
+/// Delay before retrying a failed bind.
 pub const LISTEN_RETRY: Duration = Duration::from_millis(250);
 
 /// How long a sign-in code is valid.

@@ -2,14 +2,12 @@
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc};
 
-use apiserver::frontend::{ConnectionPermit, Connections, Revocable};
+use apiserver::frontend::Revocable;
 use futures::{FutureExt as _, TryFutureExt as _};
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use tokio::{
-    net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore},
-};
+use listener::{Connection, Limits, Listener, Permit};
+use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
@@ -38,41 +36,25 @@ pub(crate) async fn bind(address: SocketAddr) -> TcpListener {
 }
 
 /// Accepts connections forever. Open connections are closed when `stop` is canceled.
-pub(crate) async fn accept(listener: TcpListener, site: Arc<Site>, stop: &CancellationToken) {
-    let connections =
-        Connections::with_limits(limits::UNAUTHENTICATED_CONNECTIONS_MAX, limits::USER_CONNECTIONS_MAX);
-    let sockets = Arc::new(Semaphore::new(limits::SOCKETS_MAX));
-    while let Ok(socket) = sockets.clone().acquire_owned().await {
-        match listener.accept().await {
-            Ok((stream, _)) if connections.refuses(&stream) => {}
-            Ok((stream, remote)) => {
-                let permit = Arc::new(connections.enter(remote.ip()));
-                let peer = Peer { remote, permit: permit.clone(), cut: stop.child_token() };
-                let stream = bounded(stream, socket, permit, peer.cut.clone());
-                tokio::spawn(serve(site.clone(), stream, Arc::new(peer)));
-            }
-            Err(error) => {
-                warn!(%error, "failed to accept a console connection");
-                tokio::time::sleep(limits::LISTEN_RETRY).await;
-            }
-        }
+pub(crate) async fn accept(socket: TcpListener, site: Arc<Site>, stop: &CancellationToken) {
+    let pending_max = limits::UNAUTHENTICATED_CONNECTIONS_MAX;
+    let all = Limits::evicting(pending_max + limits::USER_CONNECTIONS_MAX);
+    let mut listener = Listener::new(socket, Limits { pending_max, reserves_files: true, ..all });
+    loop {
+        let Connection { stream, remote, permit } = listener.next().await;
+        let peer = Peer { remote, permit: permit.clone(), cut: stop.child_token() };
+        let stream = bounded(stream, permit, peer.cut.clone());
+        tasks::detach("console connection", serve(site.clone(), stream, Arc::new(peer)));
     }
 }
 
 /// Wraps a stream so that it counts toward the connection limits, even after a protocol upgrade. The stream
 /// fails when the connection is evicted or `cut` is canceled. Dropping the stream cancels `cut`.
-fn bounded(
-    stream: TcpStream,
-    socket: OwnedSemaphorePermit,
-    permit: Arc<ConnectionPermit>,
-    cut: CancellationToken,
-) -> Revocable<TcpStream> {
-    // This fails only if the connection is already closed.
-    _ = stream.set_nodelay(true);
-    let guards = (socket, cut.clone().drop_guard());
+fn bounded(stream: TcpStream, permit: Permit, cut: CancellationToken) -> Revocable<TcpStream> {
+    let guard = cut.clone().drop_guard();
     let revoked = async move {
-        let _guards = guards;
-        cut.run_until_cancelled(permit.lost()).await;
+        let _guard = guard;
+        cut.run_until_cancelled(permit.evicted()).await;
     };
     Revocable::new(stream, revoked.boxed())
 }

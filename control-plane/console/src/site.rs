@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc};
 use api::{Reason, Status};
 use apiserver::{
     endpoint::{Body, refusal},
-    frontend::{ConnectionPermit, Credential, Frontend, Provider},
+    frontend::{Credential, Frontend, Provider, tenant},
 };
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
@@ -13,6 +13,7 @@ use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, BodyStream, Limited, StreamBody};
 use hyper::body::{Body as _, Incoming};
 use jiff::Timestamp;
+use listener::Permit;
 use registry::Caller;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -67,7 +68,7 @@ pub(crate) struct Site {
 /// The client connection that a request arrived on.
 pub(crate) struct Peer {
     pub(crate) remote: SocketAddr,
-    pub(crate) permit: Arc<ConnectionPermit>,
+    pub(crate) permit: Permit,
     /// Cancel this to close the connection. It is also canceled when the connection closes.
     pub(crate) cut: CancellationToken,
 }
@@ -129,7 +130,7 @@ impl Site {
         }
         let secrets = headers::secrets(request.headers()).ok_or_else(signed_out)?;
         let (record, caller) = self.check(&secrets).await?;
-        peer.permit.belongs_to(&caller);
+        peer.permit.establish_for(|| tenant(&caller));
         match route {
             Some(Route::DescribeSession) => Ok(json_response(&self.describe(&caller, record.expires))),
             Some(Route::SignOut) => self.sessions.end(&record).await.map(|()| json_response(&json!({}))),

@@ -8,6 +8,7 @@ use std::{
 };
 
 use fair_share::{Budget, Limits, Tenant};
+use listener::{Connection, Listener};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},
@@ -68,25 +69,20 @@ pub(crate) async fn udp(socket: UdpSocket, handler: &Arc<Handler>, tasks: &TaskT
 }
 
 /// Serves TCP connections. Cancel-safe: each accepted connection runs in a task tracked by `tasks`.
-pub(crate) async fn tcp(listener: TcpListener, handler: &Arc<Handler>, tasks: &TaskTracker) {
-    let slots = Arc::new(Semaphore::new(limits::TCP_CONNECTIONS_MAX));
+pub(crate) async fn tcp(socket: TcpListener, handler: &Arc<Handler>, tasks: &TaskTracker) {
+    let mut listener = Listener::new(socket, listener::Limits::queueing(limits::TCP_CONNECTIONS_MAX));
     let clients =
         Budget::new(Limits::fixed(limits::TCP_CONNECTIONS_MAX, limits::TCP_CONNECTIONS_PER_CLIENT_MAX));
-    while let Ok(slot) = slots.clone().acquire_owned().await {
-        let Ok((mut stream, client)) = listener.accept().await else {
-            sleep(limits::SOCKET_RETRY).await;
-            continue;
-        };
+    loop {
+        let Connection { mut stream, remote: client, permit } = listener.next().await;
         let Some(client_slot) = clients.try_acquire(&Tenant::Address(client.ip())) else {
             debug!(%client, "a DNS client has too many TCP connections");
             continue;
         };
         let handler = handler.clone();
         tasks.spawn(async move {
-            // With Nagle's algorithm, a second response would wait for the first to be acknowledged.
-            _ = stream.set_nodelay(true);
             while exchange(&mut stream, client.ip(), &handler).await.is_ok() {}
-            drop((client_slot, slot));
+            drop((client_slot, permit));
         });
     }
 }

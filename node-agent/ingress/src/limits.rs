@@ -126,7 +126,7 @@ pub const OBJECT_BYTES_PER_NAMESPACE_MAX: usize = MATERIAL_BYTES_PER_NAMESPACE_M
 /// Maximum bytes read for a ClientHello: the largest message that rustls accepts, plus record overhead.
 pub const HELLO_BYTES_MAX: usize = 80 * 1024;
 
-/// Idle time before an HTTP/2 ping or TCP keepalive probe, so that dead connections release their capacity.
+/// Idle time before an HTTP/2 ping, so that dead connections release their capacity.
 pub const PING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum body size buffered for retries. Larger requests are not retried.

@@ -1,16 +1,12 @@
 //! A minimal HTTP server for health checks from external load balancers. Serves one request per connection.
 
-use std::{
-    cmp::Reverse,
-    io,
-    net::{IpAddr, SocketAddr},
-};
+use std::{future::pending, io, net::SocketAddr};
 
+use listener::{Limits, Listener};
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
-    task::{AbortHandle, JoinSet, yield_now},
     time::{sleep, timeout},
 };
 use tracing::warn;
@@ -72,40 +68,13 @@ pub(crate) async fn bind(addresses: &[SocketAddr]) -> TcpListener {
 ///
 /// At the connection limit, a new connection evicts an old one, so that silent clients cannot block a check.
 pub(crate) async fn serve(
-    listener: TcpListener,
+    socket: TcpListener,
     answer: impl Fn(&str) -> HealthResponse + Clone + Send + 'static,
 ) {
-    let mut checks = JoinSet::new();
-    // The open connections, oldest first.
-    let mut open: Vec<(IpAddr, AbortHandle)> = Vec::new();
-    loop {
-        let Ok((stream, client)) = listener.accept().await else {
-            sleep(limits::LISTEN_RETRY).await;
-            continue;
-        };
-        open.retain(|(_, check)| !check.is_finished());
-        if open.len() >= limits::HEALTH_CHECKS_MAX {
-            let clients: Vec<IpAddr> = open.iter().map(|(client, _)| *client).collect();
-            open.remove(eviction_candidate(&clients)).1.abort();
-            // Serve the requests that have arrived, before a full backlog can evict their connections.
-            yield_now().await;
-        }
-        // An aborted task holds its descriptor until it has ended.
-        if checks.len() >= limits::HEALTH_CHECKS_MAX {
-            checks.join_next().await;
-        }
-        let check = checks.spawn(timeout(limits::HEALTH_CHECK_TIMEOUT, exchange(stream, answer.clone())));
-        open.push((client.ip(), check));
-    }
-}
-
-/// Returns the index of the connection to close, given the client of each connection, oldest first.
-///
-/// Selects the oldest connection of the client that has the most. The newer half is exempt, because a load
-/// balancer with two checks in progress would otherwise lose to a flood from many addresses.
-fn eviction_candidate(clients: &[IpAddr]) -> usize {
-    let count = |at: usize| clients.iter().filter(|client| **client == clients[at]).count();
-    (0..clients.len() / 2).min_by_key(|at| Reverse(count(*at))).unwrap_or(0)
+    let check = move |client: listener::Connection<TcpStream>| {
+        timeout(limits::HEALTH_CHECK_TIMEOUT, exchange(client.stream, answer.clone()))
+    };
+    Listener::new(socket, Limits::evicting(limits::HEALTH_CHECKS_MAX)).serve(pending::<()>(), check).await;
 }
 
 async fn exchange(mut stream: TcpStream, answer: impl Fn(&str) -> HealthResponse) -> io::Result<()> {
@@ -158,16 +127,6 @@ mod tests {
             }
         };
         timeout(limits::HEALTH_CHECK_TIMEOUT, check).await.unwrap();
-    }
-
-    #[test]
-    fn the_busiest_client_loses_a_connection_unless_it_is_recent() {
-        for (clients, expected) in
-            [([1, 1, 1, 1], 0), ([9, 1, 1, 1], 1), ([1, 2, 3, 4], 0), ([1, 2, 9, 9], 0)]
-        {
-            let addresses = clients.map(|host| IpAddr::from([10, 0, 0, host]));
-            assert_eq!(eviction_candidate(&addresses), expected, "{clients:?}");
-        }
     }
 
     #[tokio::test(start_paused = true)]

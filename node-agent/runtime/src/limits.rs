@@ -110,6 +110,9 @@ pub const STREAM_TOKEN_TTL: Duration = Duration::from_secs(60);
 /// Maximum number of unused streaming URLs.
 pub const STREAM_TOKENS_MAX: usize = 1000;
 
+/// Maximum streaming connections that have not started a session. A further connection evicts an old one.
+pub const STREAM_CONNECTIONS_MAX: usize = STREAM_TOKENS_MAX;
+
 /// Maximum size of a WebSocket message from a client, in bytes. Matches the kubelet, because the Python
 /// client sends each write, such as a whole archive, as one message.
 pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 32 << 20;

@@ -32,12 +32,12 @@ use std::{
 };
 
 use client::Informer;
-use fair_share::{Budget, Permit, Tenant};
 use http_client::Stream;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use k8s_openapi::api::core::v1::Pod;
-use tokio::{io::AsyncWriteExt as _, net::TcpListener, sync::Semaphore};
+use listener::{Connection, Limits, Listener, Socket};
+use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{debug, warn};
 
@@ -72,8 +72,8 @@ impl Server {
 
     /// Serves until shutdown, then closes all connections.
     pub async fn run(self, shared: Arc<Shared>, pods: Informer<Pod>, shutdown: CancellationToken) {
-        let listener = match TcpListener::from_std(self.listener) {
-            Ok(listener) => listener,
+        let sockets = match TcpListener::from_std(self.listener) {
+            Ok(tcp) => Sockets { tcp, local: self.local },
             Err(e) => {
                 warn!(error = %e, "the server cannot listen");
                 return;
@@ -82,62 +82,36 @@ impl Server {
         let tasks = TaskTracker::new();
         let routes =
             Arc::new(Routes::new(shared, pods, self.stream_handler, tasks.clone(), shutdown.clone()));
-        let slots = Arc::new(Semaphore::new(limits::SERVER_CONNECTIONS_MAX));
-        let unverified = Budget::fair(limits::SERVER_UNVERIFIED_CONNECTIONS_MAX);
+        let pending_max = limits::SERVER_UNVERIFIED_CONNECTIONS_MAX;
+        let limits = Limits { pending_max, ..Limits::evicting(limits::SERVER_CONNECTIONS_MAX) };
         let identity = Arc::new(self.identity);
-        let accept = async {
-            loop {
-                let Ok(permit) = Arc::clone(&slots).acquire_owned().await else { return };
-                match next_connection(&listener, &self.local).await {
-                    Ok((stream, peer)) => {
-                        let Some(share) = unverified.try_acquire(&Tenant::Address(peer.ip())) else {
-                            debug!(%peer, "the client has too many unverified connections");
-                            continue;
-                        };
-                        let (identity, routes, token) =
-                            (Arc::clone(&identity), Arc::clone(&routes), shutdown.clone());
-                        tasks.spawn(async move {
-                            token.run_until_cancelled(serve(stream, peer, share, &identity, routes)).await;
-                            drop(permit);
-                        });
-                    }
-                    Err(e) => {
-                        warn!(error = %e, "a connection could not be accepted");
-                        tokio::time::sleep(limits::LOG_POLL).await;
-                    }
-                }
-            }
-        };
-        shutdown.run_until_cancelled(accept).await;
+        let serve = move |client| serve(client, Arc::clone(&identity), Arc::clone(&routes));
+        Listener::new(sockets, limits).serve(shutdown.cancelled(), serve).await;
         tasks.close();
         tasks.wait().await;
     }
 }
 
-async fn next_connection(
-    listener: &TcpListener,
-    local: &LocalListener,
-) -> io::Result<(Box<dyn Stream>, SocketAddr)> {
-    let (stream, peer) = tokio::select! {
-        accepted = listener.accept() => accepted?,
-        stream = local.accept() => return Ok((stream, (Ipv4Addr::LOCALHOST, 0).into())),
-    };
-    // Disable Nagle's algorithm, which would delay the small frames of interactive sessions.
-    if let Err(e) = stream.set_nodelay(true) {
-        debug!(%peer, error = %e, "cannot set TCP_NODELAY");
-    }
-    Ok((Box::new(stream), peer))
+/// The server's port, and the queue of connections from within the process.
+struct Sockets {
+    tcp: TcpListener,
+    local: LocalListener,
 }
 
-/// Serves one connection. The permit `share` counts it toward the connection limit per client IP until the
-/// peer presents an authorized certificate.
-async fn serve(
-    stream: Box<dyn Stream>,
-    peer: SocketAddr,
-    share: Permit,
-    identity: &Identity,
-    routes: Arc<Routes>,
-) {
+impl Socket for Sockets {
+    type Stream = Box<dyn Stream>;
+
+    async fn try_accept(&self) -> io::Result<(Self::Stream, SocketAddr)> {
+        tokio::select! {
+            accepted = self.tcp.try_accept() => accepted.map(|(stream, peer)| (Box::new(stream) as _, peer)),
+            stream = self.local.accept() => Ok((stream, (Ipv4Addr::LOCALHOST, 0).into())),
+        }
+    }
+}
+
+/// Serves one connection, which can be evicted unless the peer presents an authorized certificate.
+async fn serve(client: Connection<Box<dyn Stream>>, identity: Arc<Identity>, routes: Arc<Routes>) {
+    let Connection { stream, remote: peer, permit } = client;
     let handshake = identity.acceptor().accept(stream).into_fallible();
     let stream = match tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok(stream)) => stream,
@@ -163,7 +137,7 @@ async fn serve(
     // Setting a timer enables hyper's header read timeout.
     let mut builder = hyper::server::conn::http1::Builder::new();
     if stays {
-        drop(share);
+        permit.establish();
     } else {
         builder.max_buf_size(limits::SERVER_UNVERIFIED_HEAD_BYTES_MAX);
     }

@@ -16,7 +16,6 @@ use std::{
 use futures::{StreamExt, TryStreamExt, stream::BoxStream};
 use hyper_util::rt::TokioIo;
 use tokio::net::{UnixListener, UnixStream};
-use tokio_stream::wrappers::UnixListenerStream;
 use tonic::{
     Response, Status,
     transport::{Channel, Endpoint, Uri},
@@ -56,7 +55,7 @@ pub fn listen(socket: &Path) -> io::Result<BoxStream<'static, io::Result<Connect
     let (address, _directory) = address(socket)?;
     let listener = UnixListener::bind(address)?;
     fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
-    Ok(UnixListenerStream::new(listener).map_ok(Connection::new).boxed())
+    Ok(listener::incoming_unlimited(listener).map_ok(Connection::new).boxed())
 }
 
 /// Returns a path that fits in a socket address. Long paths go through `/proc/self/fd`, so the returned

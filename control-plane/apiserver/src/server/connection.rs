@@ -9,7 +9,7 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::conn::auto::Builder,
 };
-use rustix::net::sockopt;
+use listener::Permit;
 use rustls_pki_types::CertificateDer;
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest},
@@ -19,13 +19,12 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use super::{
-    HandlerChain, connection_limits::ConnectionPermit, drain::Drain, revocable::Revocable, tls::Settings,
-    write_coalescing::buffer_writes,
+    HandlerChain, drain::Drain, revocable::Revocable, tls::Settings, write_coalescing::buffer_writes,
 };
 use crate::{
     authn::{Identity, Peer},
     dialer::NodeCertificate,
-    limits,
+    inflight, limits,
 };
 
 /// Per-connection state.
@@ -47,7 +46,7 @@ pub struct Connection {
     pub chain: Option<Arc<[CertificateDer<'static>]>>,
     /// Whether the connection came through the browser-facing listener; see [`frontend`](super::frontend).
     pub is_browser: bool,
-    permit: Option<ConnectionPermit>,
+    permit: Option<Permit>,
     close: Notify,
 }
 
@@ -71,7 +70,7 @@ impl Connection {
     /// Attributes the connection to an authenticated user, for connection limits.
     pub fn belongs_to(&self, requester: &Identity) {
         if let Some(permit) = self.permit.as_ref().filter(|_| !requester.is_anonymous()) {
-            permit.belongs_to(&requester.caller);
+            permit.establish_for(|| inflight::tenant(&requester.caller));
         }
     }
 
@@ -83,32 +82,19 @@ impl Connection {
     /// Resolves when the connection is evicted to make room for another.
     async fn lost(&self) {
         match &self.permit {
-            Some(permit) => permit.lost().await,
+            Some(permit) => permit.evicted().await,
             None => std::future::pending().await,
         }
     }
-}
-
-/// Sets the socket options. Only TCP keepalive can detect that the client of a silent exec, attach or
-/// port-forward session has disappeared.
-fn configure(stream: &TcpStream) -> std::io::Result<()> {
-    stream.set_nodelay(true)?;
-    sockopt::set_tcp_keepidle(stream, limits::TCP_KEEPALIVE_IDLE)?;
-    sockopt::set_tcp_keepintvl(stream, limits::TCP_KEEPALIVE_INTERVAL)?;
-    Ok(sockopt::set_socket_keepalive(stream, true)?)
 }
 
 /// Performs the TLS handshake and serves until the connection is closed or evicted.
 pub async fn serve_tls(
     chain: Arc<HandlerChain>,
     tls: Arc<Settings>,
-    stream: TcpStream,
-    remote: SocketAddr,
-    permit: ConnectionPermit,
+    accepted: listener::Connection<TcpStream>,
 ) {
-    if let Err(error) = configure(&stream) {
-        tracing::debug!(%remote, %error, "setting socket options");
-    }
+    let listener::Connection { stream, remote, permit } = accepted;
     let handshake = async {
         if has_given_up(&stream).await {
             return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof));
@@ -117,7 +103,7 @@ pub async fn serve_tls(
     };
     let shaken = tokio::select! {
         shaken = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, handshake) => shaken,
-        () = permit.lost() => return,
+        () = permit.evicted() => return,
         () = chain.lifecycle.closing.cancelled() => return,
     };
     let mut stream = match shaken {
@@ -258,15 +244,6 @@ mod tests {
     use std::io::Write as _;
 
     use super::*;
-
-    #[tokio::test]
-    async fn the_kernel_probes_a_silent_client() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        configure(&stream).unwrap();
-        assert!(sockopt::socket_keepalive(&stream).unwrap());
-        assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), limits::TCP_KEEPALIVE_IDLE);
-    }
 
     #[tokio::test]
     async fn a_disconnect_after_the_client_hello_is_detected() {

@@ -21,13 +21,11 @@ use rustls_pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use tokio_rustls::TlsAcceptor;
 
+pub use super::revocable::Revocable;
 use super::{Handle, connection::Connection, handler_chain::is_grpc};
-pub use super::{
-    connection_limits::{ConnectionPermit, Connections},
-    revocable::Revocable,
-};
 pub use crate::{
     authn::jwt::Provider,
+    inflight::tenant,
     tables::{IncludeObject, Printer, printer},
 };
 use crate::{

@@ -2,7 +2,6 @@
 
 pub(crate) mod access;
 mod connection;
-mod connection_limits;
 mod drain;
 pub mod frontend;
 mod handler_chain;
@@ -21,17 +20,17 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 use api::Status;
 use async_recursion::async_recursion as boxed;
+use listener::{Limits, Listener, Pool};
 use registry::{Caller, Registry};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpListener,
-    sync::Semaphore,
 };
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::handler_chain::HandlerChain;
 pub use self::service::ApiService;
-use self::{connection::Connection, connection_limits::Connections, shared_port::SharedPort};
+use self::{connection::Connection, shared_port::SharedPort};
 use crate::{
     aggregation,
     authn::{Identity, custom::Authenticator, jwt, token, token_file},
@@ -227,23 +226,23 @@ impl Server {
             let apply = move |text: &str| authorizer.reload(text);
             lifecycle.tasks.spawn(reload::follow(path, shutdown.clone(), apply));
         }
-        let admission = Admission {
-            connections: Connections::new(handle.options.unauthenticated_connections_max),
-            sockets: Arc::new(Semaphore::new(limits::CONNECTIONS_MAX + limits::CLOSING_MAX)),
-        };
+        let pool = Pool::new(Limits {
+            pending_max: handle.options.unauthenticated_connections_max,
+            reserves_files: true,
+            ..Limits::evicting(limits::CONNECTIONS_MAX)
+        });
         let sharing = async {
             if let Some(shared) = &shared {
-                shared.serve(&handle, &admission, &shutdown).await;
+                shared.serve(&handle, &pool, &shutdown).await;
             }
         };
         let accepting = async {
-            match &listener {
-                Some(listener) => accept(listener, &handle, &admission, &shutdown).await,
+            match listener {
+                Some(listener) => accept(listener, &handle, &pool, &shutdown).await,
                 None => shutdown.cancelled().await,
             }
         };
         tokio::join!(accepting, sharing);
-        drop(listener);
         lifecycle.closing.cancel();
         lifecycle.tasks.close();
         if tokio::time::timeout(limits::DRAIN_TIMEOUT, lifecycle.tasks.wait()).await.is_err() {
@@ -338,47 +337,11 @@ impl Handle {
     }
 }
 
-/// Connection limits shared by all listeners.
-struct Admission {
-    connections: Arc<Connections>,
-    sockets: Arc<Semaphore>,
-}
-
-async fn accept(
-    listener: &TcpListener,
-    handle: &Handle,
-    admission: &Admission,
-    shutdown: &CancellationToken,
-) {
-    let Admission { connections, sockets } = admission;
-    loop {
-        let next = async {
-            let slot = sockets.clone().acquire_owned().await.expect("the semaphore is never closed");
-            (slot, listener.accept().await)
-        };
-        let (slot, accepted) = tokio::select! {
-            () = shutdown.cancelled() => return,
-            next = next => next,
-        };
-        match accepted {
-            Ok((stream, _)) if connections.refuses(&stream) => {
-                drop(stream);
-                tracing::warn!("refused a connection, because the limit on open files is nearly reached");
-                tokio::time::sleep(limits::ACCEPT_PAUSE).await;
-            }
-            Ok((stream, remote)) => {
-                let chain = handle.chain.clone();
-                let tls = handle.tls.current();
-                let permit = connections.enter(remote.ip());
-                handle.chain.lifecycle.tasks.spawn(async move {
-                    connection::serve_tls(chain, tls, stream, remote, permit).await;
-                    drop(slot);
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "failed to accept a connection");
-                tokio::time::sleep(limits::ACCEPT_PAUSE).await;
-            }
-        }
+/// Accepts connections until `shutdown`. A connection is pending until its client authenticates.
+async fn accept(socket: TcpListener, handle: &Handle, pool: &Pool, shutdown: &CancellationToken) {
+    let mut listener = Listener::with_pool(socket, pool.clone());
+    while let Some(accepted) = shutdown.run_until_cancelled(listener.next()).await {
+        let serving = connection::serve_tls(handle.chain.clone(), handle.tls.current(), accepted);
+        handle.chain.lifecycle.tasks.spawn(serving);
     }
 }

@@ -7,10 +7,11 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
+use listener::Pool;
 use tokio::net::TcpSocket;
 use tokio_util::sync::CancellationToken;
 
-use super::{Admission, Handle, accept};
+use super::{Handle, accept};
 use crate::{limits, readiness::Readiness};
 
 /// The port that all API servers on this machine share. It stays bound while this server is not listening, so
@@ -26,7 +27,7 @@ impl SharedPort {
     }
 
     /// Accepts connections whenever the server is ready, until `shutdown`.
-    pub(super) async fn serve(&self, handle: &Handle, admission: &Admission, shutdown: &CancellationToken) {
+    pub(super) async fn serve(&self, handle: &Handle, pool: &Pool, shutdown: &CancellationToken) {
         let (readiness, address) = (&*handle.chain.readiness, self.address);
         let report_open = |is_open| {
             readiness.shared_port.iter().for_each(|open: &AtomicBool| open.store(is_open, Ordering::Relaxed))
@@ -37,7 +38,7 @@ impl SharedPort {
                     tracing::info!(%address, "the API server is listening on the shared port");
                     report_open(true);
                     tokio::select! {
-                        () = accept(&listener, handle, admission, shutdown) => {}
+                        () = accept(listener, handle, pool, shutdown) => {}
                         () = readiness.registry.wait_until(|now| now.is_stale || !now.is_complete) => {
                             tracing::warn!(%address, "the API server is not ready and stopped listening on the shared port");
                         }

@@ -15,6 +15,7 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use futures::StreamExt as _;
+use listener::{Connection, Limits, Listener};
 use store::backup::{
     Header,
     file::{self, Draft},
@@ -38,8 +39,6 @@ const CLIENTS_MAX: usize = 4;
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Client timeout for a backup to complete, or for the next chunk of a snapshot.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Retry delay after a failed `accept`.
-const ACCEPT_RETRY: Duration = Duration::from_secs(1);
 const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
 /// The response to [`BACK_UP`], or to a refused [`SNAPSHOT`].
@@ -123,8 +122,8 @@ pub(super) async fn serve(service: &Arc<Service>) {
     // Remove a stale socket. The store lock guarantees that no other server uses this directory.
     drop(fs::remove_file(&path));
     let bound = address(&service.state_dir).and_then(|(_dir, short)| UnixListener::bind(short));
-    let listener = match bound.map_err(failed("listen at", &path)) {
-        Ok(listener) => listener,
+    let mut listener = match bound.map_err(failed("listen at", &path)) {
+        Ok(socket) => Listener::new(socket, Limits::queueing(CLIENTS_MAX)),
         Err(why) => {
             warn!(error = client::error::chain(&why), "`kontiki backup now` will not work");
             return;
@@ -133,17 +132,15 @@ pub(super) async fn serve(service: &Arc<Service>) {
     let mut clients = futures::stream::FuturesUnordered::new();
     loop {
         tokio::select! {
-            accepted = listener.accept(), if clients.len() < CLIENTS_MAX => match accepted {
-                Ok((stream, _)) => clients.push(respond(service, stream)),
-                Err(_) => tokio::time::sleep(ACCEPT_RETRY).await,
-            },
+            client = listener.next() => clients.push(respond(service, client)),
             // Ignore errors from disconnected clients.
             Some(_) = clients.next() => {}
         }
     }
 }
 
-async fn respond(service: &Arc<Service>, mut stream: UnixStream) -> io::Result<()> {
+async fn respond(service: &Arc<Service>, client: Connection<UnixStream>) -> io::Result<()> {
+    let Connection { mut stream, permit: _permit, .. } = client;
     let result = match within(CLIENT_TIMEOUT, stream.read_u8()).await? {
         BACK_UP => service.back_up().await,
         SNAPSHOT => match service.job.store.maintenance().image().await {

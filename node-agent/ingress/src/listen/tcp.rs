@@ -46,24 +46,18 @@ impl Socket {
             None => self.bind("TCP", TcpListener::bind).await,
         };
         loop {
-            match listener.accept().await {
-                Ok((stream, from)) => {
-                    let Some(capacity_permit) = self.proxy.capacity.admit_connection(from.ip()) else {
-                        tracing::debug!(client = %from, "connection rejected: too many connections");
-                        continue;
-                    };
-                    let socket = self.clone();
-                    self.tasks.spawn(async move {
-                        if let Err(why) = socket.serve(stream, from.ip(), capacity_permit).await {
-                            tracing::debug!(client = %from, %why, "connection failed");
-                        }
-                    });
+            // The proxy limits connections itself, by the memory that they share with requests.
+            let (stream, from) = listener::accept_unlimited(&listener).await;
+            let Some(capacity_permit) = self.proxy.capacity.admit_connection(from.ip()) else {
+                tracing::debug!(client = %from, "connection rejected: too many connections");
+                continue;
+            };
+            let socket = self.clone();
+            self.tasks.spawn(async move {
+                if let Err(why) = socket.serve(stream, from.ip(), capacity_permit).await {
+                    tracing::debug!(client = %from, %why, "connection failed");
                 }
-                Err(why) => {
-                    tracing::warn!(address = %self.address, %why, "failed to accept a connection");
-                    tokio::time::sleep(limits::ACCEPT_RETRY).await;
-                }
-            }
+            });
         }
     }
 
@@ -73,11 +67,7 @@ impl Socket {
         mut from: IpAddr,
         mut capacity_permit: ConnectionPermit,
     ) -> Result<(), BoxError> {
-        _ = stream.set_nodelay(true);
         capacity::limit_unsent(&stream);
-        // TCP keepalive detects clients that disappear without closing the connection.
-        _ = sockopt::set_tcp_keepidle(&stream, limits::PING_INTERVAL);
-        _ = sockopt::set_socket_keepalive(&stream, true);
         if self.proxy.trusted.expects_proxy_protocol(from) {
             from =
                 timeout(limits::HANDSHAKE_TIMEOUT, proxy_protocol::read(&mut stream)).await??.unwrap_or(from);

@@ -34,7 +34,7 @@ pub async fn serve(
         let client = tokio::select! {
             () = shutdown.cancelled() => return Ok(()),
             () = tokio::time::sleep(IMAGE_DIRECTORY_POLL) => None,
-            Ok((stream, _)) = listener.accept() => stream.into_std().ok(),
+            (stream, _) = listener::accept_unlimited(listener) => stream.into_std().ok(),
         };
         let runtime = runtime.clone();
         let step = move || {

@@ -32,7 +32,6 @@ use proto::cri::ContainerEventResponse;
 use proto::cri::image_service_server::ImageServiceServer;
 use proto::cri::runtime_service_server::RuntimeServiceServer;
 use tokio::sync::broadcast;
-use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -154,7 +153,7 @@ impl Server {
             .add_service(RuntimeServiceServer::new(service).max_decoding_message_size(SHIM_MESSAGE_BYTES_MAX))
             .add_service(ImageServiceServer::new(image_service::Service { runtime: runtime.clone() }))
             .serve_with_incoming_shutdown(
-                UnixListenerStream::new(listener),
+                listener::incoming_unlimited(listener),
                 shutdown.clone().cancelled_owned(),
             );
         let (served, (), imported) = tokio::join!(

@@ -233,13 +233,9 @@ impl Shim {
                 _ = terminate.recv() => is_halting = is_machine_halting(),
                 () = tokio::time::sleep(SHIM_HALT_DELAY), if is_finished => return Ok(()),
                 () = self.shutdown.notified() => return Ok(()),
-                accepted = listener.accept() => match accepted {
-                    Ok((stream, _)) => {
-                        tokio::task::spawn_local(self.clone().serve(stream));
-                    }
-                    // Typically out of file descriptors. The runtime retries.
-                    Err(error) => tracing::warn!(%error, "accepting a connection"),
-                },
+                (stream, _) = listener::accept_unlimited(&listener) => {
+                    tokio::task::spawn_local(self.clone().serve(stream));
+                }
             }
         }
     }

@@ -73,10 +73,8 @@ pub(crate) fn handler(backend: Arc<dyn Backend>, shutdown: CancellationToken) ->
     Arc::new(move |request| handle(backend.clone(), request, shutdown.clone()))
 }
 
-/// Serves one connection.
+/// Serves one connection until it is upgraded to a session.
 pub async fn connection(backend: Arc<dyn Backend>, stream: TcpStream, shutdown: CancellationToken) {
-    // Disable Nagle's algorithm, which would delay small interactive messages.
-    let _ = stream.set_nodelay(true);
     let service = hyper::service::service_fn(|request| {
         let (backend, shutdown) = (backend.clone(), shutdown.clone());
         async move { Ok::<_, Infallible>(handle(backend, request, shutdown)) }
@@ -84,13 +82,8 @@ pub async fn connection(backend: Arc<dyn Backend>, stream: TcpStream, shutdown: 
     let served = hyper::server::conn::http1::Builder::new()
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
-    tokio::select! {
-        served = served => {
-            if let Err(error) = served {
-                tracing::debug!(%error, "a streaming client disconnected early");
-            }
-        }
-        () = shutdown.cancelled() => {}
+    if let Err(error) = served.await {
+        tracing::debug!(%error, "a streaming client disconnected early");
     }
 }
 

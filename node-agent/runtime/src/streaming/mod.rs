@@ -34,6 +34,7 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use listener::{Limits, Listener};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
@@ -43,7 +44,7 @@ use tokio_util::task::TaskTracker;
 pub use self::http::Handler;
 pub(crate) use self::http::handler;
 use crate::error::{Error, Result};
-use crate::limits::{STREAM_TOKEN_TTL, STREAM_TOKENS_MAX};
+use crate::limits::{STREAM_CONNECTIONS_MAX, STREAM_TOKEN_TTL, STREAM_TOKENS_MAX};
 use crate::shim::client::Client;
 use crate::shim::protocol::Exec;
 
@@ -123,21 +124,9 @@ impl Streaming {
 
 /// Serves streaming requests until `shutdown` is canceled, which also ends all sessions.
 pub(crate) async fn serve(backend: Arc<dyn Backend>, shutdown: CancellationToken) {
-    let Some(listener) = backend.streaming().listener.lock().take() else { return };
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = shutdown.cancelled() => return,
-        };
-        match accepted {
-            Ok((stream, _)) => {
-                backend.tasks().spawn(http::connection(backend.clone(), stream, shutdown.clone()));
-            }
-            Err(error) => {
-                tracing::warn!(%error, "accepting a streaming connection");
-                // Typically out of file descriptors, so back off until some are closed.
-                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-            }
-        }
-    }
+    let Some(socket) = backend.streaming().listener.lock().take() else { return };
+    let listener = Listener::new(socket, Limits::evicting(STREAM_CONNECTIONS_MAX));
+    let serve =
+        |client: listener::Connection<_>| http::connection(backend.clone(), client.stream, shutdown.clone());
+    listener.serve(shutdown.cancelled(), serve).await;
 }

@@ -1,24 +1,21 @@
-//! Closes a connection on first-request timeout, eviction or shutdown.
+//! Waits for the first request of a connection, which exempts it from eviction.
 
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use listener::Permit;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
-use tokio_util::sync::WaitForCancellationFutureOwned;
-
-use super::connection_limits::Slot;
 
 /// The byte sequence that shows that a client has sent a request. It ends an HTTP/1 request header and also
 /// occurs in the HTTP/2 preface.
 const BLANK_LINE: &[u8; 4] = b"\r\n\r\n";
 
-/// A stream whose reads fail once the connection must close.
+/// A stream whose reads fail if the first request is late.
 pub struct Connection<S> {
     stream: S,
-    slot: Slot,
-    close: Pin<Box<WaitForCancellationFutureOwned>>,
+    permit: Permit,
     /// `None` after the first request has arrived.
     first_request: Option<FirstRequest>,
 }
@@ -32,17 +29,13 @@ struct FirstRequest {
 
 impl<S> Connection<S> {
     /// Wraps a connection, which must send a request before `deadline`.
-    pub fn new(stream: S, slot: Slot, deadline: Instant) -> Self {
-        let close = Box::pin(slot.close.clone().cancelled_owned());
+    pub fn new(stream: S, permit: Permit, deadline: Instant) -> Self {
         let deadline = Box::pin(tokio::time::sleep_until(deadline));
-        Self { stream, slot, close, first_request: Some(FirstRequest { deadline, matched: 0 }) }
+        Self { stream, permit, first_request: Some(FirstRequest { deadline, matched: 0 }) }
     }
 
-    /// Fails if the connection must close.
+    /// Fails if the first request is late.
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        if self.close.as_mut().poll(context).is_ready() {
-            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the connection was evicted"));
-        }
         let waiting = self.first_request.as_mut();
         if waiting.is_some_and(|request| request.deadline.as_mut().poll(context).is_ready()) {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the first request"));
@@ -54,7 +47,7 @@ impl<S> Connection<S> {
         let Some(request) = &mut self.first_request else { return };
         if request.is_in(bytes) {
             self.first_request = None;
-            self.slot.set_has_sent_request();
+            self.permit.establish();
         }
     }
 }
@@ -82,8 +75,6 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Only reads check whether the connection must close. That is enough, because hyper keeps reading
-        // while the connection is open.
         self.check(context)?;
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;

@@ -1,15 +1,14 @@
 //! Accepts and serves connections on a member's listeners.
 //!
 //! ```text
-//! accept ──► connection_limits ──► TLS (certificates, client_certificates) ──► connection ──► write_buffer ──► transport ──► services
-//!            admission             authentication                              first request  fewer writes     HTTP/1, /2
-//!                                                                              timeout
+//! listener ──► TLS (certificates, client_certificates) ──► connection ──► write_buffer ──► transport ──► services
+//! admission    authentication                              first request  fewer writes     HTTP/1, /2
+//!                                                          timeout
 //! ```
 
 pub mod certificates;
 mod client_certificates;
 mod connection;
-mod connection_limits;
 mod transport;
 mod write_buffer;
 
@@ -18,27 +17,22 @@ use std::net::{SocketAddr, TcpListener as StdListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::net::sockopt;
+use listener::{Limits, Listener, Pool, WhenFull};
 use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
 use crate::Error;
-use crate::limits::{
-    ACCEPT_PAUSE, PEER_CONNECTIONS_MAX, PEER_FILES_DIVISOR, TCP_KEEPALIVE_IDLE, TCP_PROBE_INTERVAL,
-};
+use crate::limits::{PEER_CONNECTIONS_MAX, PEER_FILES_DIVISOR};
 use crate::member::background::Tasks;
 use crate::options::Options;
-use crate::process::log_throttle::LogThrottle;
 use crate::service::Router;
 use certificates::Certificates;
 use connection::Connection;
-use connection_limits::{ConnectionLimit, Slot};
 use transport::{PeerInfo, Transport};
 use write_buffer::WriteBuffer;
 
@@ -88,7 +82,8 @@ impl Setup<'_> {
     pub fn listen(self, tasks: &mut Tasks, listeners: Listeners) -> Result<(), Error> {
         let Self { options, peers, clients, metrics, peer_certificates, client_certificates, .. } = self;
         let (stop, peers_stop) = (self.stop, self.peers_stop);
-        let limit = |max| Arc::new(ConnectionLimit::new(max));
+        // A connection can be evicted until it has sent a request.
+        let limit = |max| Pool::new(Limits { when_full: WhenFull::Refuse, ..Limits::evicting(max) });
         let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
         let few = || limit(PEER_CONNECTIONS_MAX.min(files.unwrap_or(usize::MAX) / PEER_FILES_DIVISOR));
         // Clients with and without TLS share one limit.
@@ -104,17 +99,14 @@ impl Setup<'_> {
             (client_tls, clients, client_certificates, many, stop),
         ];
         let first_request_max = Duration::from_millis(options.first_request_timeout_ms);
-        for (sockets, router, certificates, limit, stop) in kinds {
+        for (sockets, router, certificates, pool, stop) in kinds {
             for socket in sockets {
-                let socket = to_tokio(socket)?;
-                let (limit, stop) = (limit.clone(), stop.clone());
-                let listener = Listener { socket, limit, first_request_max, stop };
+                let listener = Listener::with_pool(to_tokio(socket)?, pool.clone());
                 let (transport, router) = (Transport::new(options), router.clone());
+                let port = Port { listener, transport, router, first_request_max, stop: stop.clone() };
                 match certificates.clone() {
-                    Some(certificates) => {
-                        tasks.spawn(listener.serve(transport, router, Tls { certificates }))
-                    }
-                    None => tasks.spawn(listener.serve(transport, router, Plain)),
+                    Some(certificates) => tasks.spawn(port.serve(Tls { certificates })),
+                    None => tasks.spawn(port.serve(Plain)),
                 };
             }
         }
@@ -170,97 +162,34 @@ impl Handshake for Tls {
     }
 }
 
-/// A listening socket.
-struct Listener {
-    socket: TcpListener,
-    limit: Arc<ConnectionLimit>,
+/// A listener and the services behind it.
+struct Port {
+    listener: Listener<TcpListener>,
+    transport: Transport,
+    router: Router,
     /// The timeout for a connection's first request, including the handshake.
     first_request_max: Duration,
     stop: CancellationToken,
 }
 
-impl Listener {
-    async fn serve<H: Handshake>(
-        self,
-        transport: Transport,
-        router: Router,
-        handshake: H,
-    ) -> Result<(), Error> {
-        // Drop connections rather than draining them, because watches never finish.
-        tokio::select! {
-            () = self.accept(transport, router, handshake) => {}
-            () = self.stop.cancelled() => {}
-        }
-        Ok(())
-    }
-
-    /// Accepts connections, and serves each in a task.
-    async fn accept<H: Handshake>(&self, transport: Transport, router: Router, handshake: H) {
-        let mut connections = JoinSet::new();
-        let refused = LogThrottle::default();
-        loop {
-            let accepted = tokio::select! {
-                accepted = self.socket.accept() => accepted,
-                // Reap the tasks of closed connections.
-                Some(_) = connections.join_next() => continue,
-            };
-            let stream = match accepted {
-                Ok((stream, _)) => stream,
-                Err(error) => {
-                    // Either the client has already disconnected or file descriptors are temporarily
-                    // exhausted.
-                    tracing::debug!(%error, "a connection could not be accepted");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                    continue;
-                }
-            };
-            let Some(slot) = self.limit.acquire(&self.stop).await else {
-                if let Some(left_out) = refused.pass() {
-                    tracing::warn!(left_out, "connection refused: too many connections");
-                }
-                continue;
-            };
-            // Nagle's algorithm would delay small responses.
-            drop(stream.set_nodelay(true));
-            // Use TCP keepalive to detect dead clients, because HTTP/1 has no pings and a watch through the
-            // JSON gateway may stay idle forever.
-            let _best_effort = enable_tcp_keepalive(&stream);
+impl Port {
+    /// Serves until stopped. Then drops connections rather than draining them, because watches never finish.
+    async fn serve(self, handshake: impl Handshake) -> Result<(), Error> {
+        let Self { listener, transport, router, first_request_max, stop } = self;
+        let serve = move |listener::Connection { stream, permit, .. }| {
             let (transport, router, handshake) = (transport.clone(), router.clone(), handshake.clone());
-            let deadline = Instant::now() + self.first_request_max;
-            connections.spawn(async move {
-                if let Some((stream, peer)) = accept_stream(&handshake, stream, slot, deadline).await {
-                    transport.serve(stream, peer, router).await;
-                }
-            });
-        }
-    }
-}
-
-/// Enables TCP keepalive to detect dead peers.
-fn enable_tcp_keepalive(stream: &TcpStream) -> Result<(), rustix::io::Errno> {
-    sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE_IDLE)?;
-    sockopt::set_tcp_keepintvl(stream, TCP_PROBE_INTERVAL)?;
-    sockopt::set_socket_keepalive(stream, true)
-}
-
-/// Performs the handshake. Returns `None` on failure, timeout or eviction.
-async fn accept_stream<H: Handshake>(
-    handshake: &H,
-    stream: TcpStream,
-    slot: Slot,
-    deadline: Instant,
-) -> Option<(WriteBuffer<Connection<H::Stream>>, Option<PeerInfo>)> {
-    let close = slot.close.clone();
-    let accepted = tokio::select! {
-        accepted = timeout_at(deadline, handshake.accept(stream)) => accepted,
-        () = close.cancelled() => return None,
-    };
-    match accepted {
-        Ok(Ok((stream, peer))) => Some((WriteBuffer::new(Connection::new(stream, slot, deadline)), peer)),
-        Ok(Err(error)) => {
-            tracing::debug!(%error, "a handshake failed");
-            None
-        }
-        Err(_elapsed) => None,
+            let deadline = Instant::now() + first_request_max;
+            async move {
+                let (stream, peer) = match timeout_at(deadline, handshake.accept(stream)).await {
+                    Ok(Ok(accepted)) => accepted,
+                    Ok(Err(error)) => return tracing::debug!(%error, "a handshake failed"),
+                    Err(_elapsed) => return,
+                };
+                let stream = WriteBuffer::new(Connection::new(stream, permit, deadline));
+                transport.serve(stream, peer, router).await;
+            }
+        };
+        listener.serve(stop.cancelled(), serve).await;
+        Ok(())
     }
 }

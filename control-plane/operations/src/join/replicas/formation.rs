@@ -3,6 +3,7 @@
 use std::{io, net::SocketAddr, time::Duration};
 
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use listener::{Connection, Limits, Listener};
 use serde::{Deserialize, Serialize};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -31,7 +32,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for admitting a replica, long enough for two membership changes on slow disks.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum concurrent connections to a waiting replica. Additional ones stay in the listen queue.
+/// Maximum concurrent connections to a waiting replica. Additional ones evict unauthenticated ones.
 const CONNECTIONS_MAX: usize = 64;
 
 pub(super) struct Formation {
@@ -86,7 +87,7 @@ impl Formation {
     /// Waits until the data directory holds either the cluster's keys or a record that permits creating the
     /// cluster.
     pub(super) async fn wait(&self, options: &ServerOptions, address: SocketAddr) -> Result<(), Error> {
-        let listener = TcpListener::bind(address).await.map_err(|why| Error::Listen(address, why))?;
+        let socket = TcpListener::bind(address).await.map_err(|why| Error::Listen(address, why))?;
         let is_unused = lineage::is_unused(&options.data_dir, Some(options.pki_dir.as_path()));
         let status = Status {
             name: options.name.clone(),
@@ -96,7 +97,7 @@ impl Formation {
         let may_create = status.allows_creation && status.peers[0].name == status.name;
         info!(%address, "this replica has no data; waiting for the leader to admit it");
         tokio::select! {
-            admitted = self.serve(&listener, &status) => install(&admitted, options),
+            admitted = self.serve(socket, &status) => install(&admitted, options),
             () = self.wait_for_unanimity(), if may_create => {
                 info!("no replica has data; creating the cluster");
                 lineage::create(&options.data_dir).map_err(Error::from)
@@ -139,7 +140,8 @@ impl Formation {
         Ok(())
     }
 
-    async fn serve(&self, listener: &TcpListener, status: &Status) -> JoinResponse {
+    async fn serve(&self, socket: TcpListener, status: &Status) -> JoinResponse {
+        let mut listener = Listener::new(socket, Limits::evicting(CONNECTIONS_MAX));
         let mut connections = FuturesUnordered::new();
         loop {
             tokio::select! {
@@ -150,16 +152,18 @@ impl Formation {
                     Ok(admitted) => return admitted,
                     Err(why) => log_closed(&why),
                 },
-                accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                    Ok((tcp, _)) => connections.push(self.respond(tcp, status)),
-                    Err(_) => sleep(POLL_INTERVAL).await,
-                },
+                accepted = listener.next() => connections.push(self.respond(accepted, status)),
             }
         }
     }
 
-    async fn respond(&self, tcp: TcpStream, status: &Status) -> io::Result<JoinResponse> {
-        let mut channel = timeout(PROBE_TIMEOUT, self.credentials.accept(tcp)).await??;
+    async fn respond(&self, accepted: Connection<TcpStream>, status: &Status) -> io::Result<JoinResponse> {
+        let Connection { stream, permit, .. } = accepted;
+        let mut channel = tokio::select! {
+            channel = timeout(PROBE_TIMEOUT, self.credentials.accept(stream)) => channel??,
+            () = permit.evicted() => return Err(io::ErrorKind::ConnectionAborted.into()),
+        };
+        permit.establish();
         timeout(PROBE_TIMEOUT, channel.send(status)).await??;
         timeout(ADMISSION_TIMEOUT, channel.receive()).await?
     }
