@@ -10,6 +10,7 @@ mod futures;
 mod ignored;
 mod invariants;
 mod keys;
+mod listeners;
 mod lock;
 mod module_cycles;
 mod names;
