@@ -451,6 +451,10 @@ pub const FILES_RESERVED: u64 = ENGINE_OPEN_FILES_MAX as u64 + 256;
 /// Minimum interval between log messages about the same problem.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Maximum concurrent streams on a connection to a metrics listener. Its clients need no credentials, and each
+/// stream can hold a full header list.
+pub const METRICS_STREAMS_MAX: u32 = 8;
+
 /// Maximum header size of a request. Tokens and trace context can be long.
 pub const HTTP2_HEADER_BYTES_MAX: u32 = 64 << 10;
 

@@ -223,3 +223,22 @@ mod nightly {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_metrics_listener_allows_few_streams() {
+    const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
+    let metrics = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let (_server, clients, _scratch) =
+        start(|options| options.configure(|it| it.listen_metrics = vec![metrics])).await;
+    for (address, expected) in [(metrics, 8_u32), (clients, 100_000)] {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).await.unwrap();
+        assert_eq!(head[3], SETTINGS);
+        let mut settings = vec![0; head[2].into()];
+        stream.read_exact(&mut settings).await.unwrap();
+        let limit = settings.chunks(6).find_map(|setting| setting.strip_prefix(&MAX_CONCURRENT_STREAMS));
+        assert_eq!(limit, Some(&expected.to_be_bytes()[..]));
+    }
+}

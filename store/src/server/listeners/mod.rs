@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
 use crate::Error;
-use crate::limits::{PEER_CONNECTIONS_MAX, PEER_FILES_DIVISOR};
+use crate::limits::{METRICS_STREAMS_MAX, PEER_CONNECTIONS_MAX, PEER_FILES_DIVISOR};
 use crate::member::background::Tasks;
 use crate::options::Options;
 use crate::service::Router;
@@ -91,18 +91,19 @@ impl Setup<'_> {
         let (client_plain, client_tls) = (bind(&options.listen_client_plain)?, listeners.client);
         let (metrics_plain, metrics_tls) =
             (bind(&options.listen_metrics)?, bind(&options.listen_metrics_tls)?);
+        let streams_max = options.streams_max;
         let kinds = [
-            (listeners.peer, peers, peer_certificates, few(), peers_stop),
-            (metrics_plain, metrics.clone(), None, few(), stop.clone()),
-            (metrics_tls, metrics, client_certificates.clone(), few(), stop.clone()),
-            (client_plain, clients.clone(), None, many.clone(), stop.clone()),
-            (client_tls, clients, client_certificates, many, stop),
+            (listeners.peer, peers, peer_certificates, few(), streams_max, peers_stop),
+            (metrics_plain, metrics.clone(), None, few(), METRICS_STREAMS_MAX, stop.clone()),
+            (metrics_tls, metrics, client_certificates.clone(), few(), METRICS_STREAMS_MAX, stop.clone()),
+            (client_plain, clients.clone(), None, many.clone(), streams_max, stop.clone()),
+            (client_tls, clients, client_certificates, many, streams_max, stop),
         ];
         let first_request_max = Duration::from_millis(options.first_request_timeout_ms);
-        for (sockets, router, certificates, pool, stop) in kinds {
+        for (sockets, router, certificates, pool, streams_max, stop) in kinds {
             for socket in sockets {
                 let listener = Listener::with_pool(to_tokio(socket)?, pool.clone());
-                let (transport, router) = (Transport::new(options), router.clone());
+                let (transport, router) = (Transport::new(options, streams_max), router.clone());
                 let port = Port { listener, transport, router, first_request_max, stop: stop.clone() };
                 match certificates.clone() {
                     Some(certificates) => tasks.spawn(port.serve(Tls { certificates })),

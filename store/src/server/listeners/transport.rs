@@ -35,9 +35,9 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Configures hyper from the options.
-    pub fn new(options: &Options) -> Self {
-        let streams_max = (options.streams_max > 0).then_some(options.streams_max);
+    /// Configures hyper from the options, with `streams_max` concurrent streams, or no limit for 0.
+    pub fn new(options: &Options, streams_max: u32) -> Self {
+        let streams_max = (streams_max > 0).then_some(streams_max);
         let mut builder = http_client::server::builder(TokioExecutor::new(), streams_max);
         builder
             .http2()
