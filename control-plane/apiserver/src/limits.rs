@@ -199,6 +199,23 @@ pub const BUSY_CONNECTION_PAUSE_MAX: Duration = Duration::from_millis(1);
 /// Maximum size of a header list.
 pub const HEADER_LIST_BYTES_MAX: u32 = 256 * 1024;
 
+/// The server stops reading an unauthenticated connection while its requests in progress have this many bytes
+/// of headers. One request may be larger.
+pub const UNAUTHENTICATED_HEADER_BYTES_MAX: usize = 256 * 1024;
+
+/// The server also stops reading at this many requests in progress, which is upstream's stream limit.
+pub const UNAUTHENTICATED_REQUESTS_MAX: usize = 100;
+
+/// The same for requests with a body, whose trailers can be as large as their headers.
+pub const UNAUTHENTICATED_UPLOADS_MAX: usize = 8;
+
+/// The size of each read from an unauthenticated connection. It holds at most 85 requests.
+pub const UNAUTHENTICATED_READ_BYTES: usize = 1024;
+
+/// An unauthenticated connection is closed if it has more open streams, which means that its client does not
+/// read the responses. The limit exceeds the requests in progress plus those of one read.
+pub const UNAUTHENTICATED_STREAMS_MAX: usize = 256;
+
 /// Interval between HTTP/2 pings that detect dead peers.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 

@@ -2,7 +2,7 @@
 
 use std::{convert::Infallible, net::SocketAddr, sync::Arc};
 
-use apiserver::frontend::Revocable;
+use apiserver::frontend::{Revocable, Throttle};
 use futures::{FutureExt as _, TryFutureExt as _};
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -42,7 +42,8 @@ pub(crate) async fn accept(socket: TcpListener, site: Arc<Site>, stop: &Cancella
     let mut listener = Listener::new(socket, Limits { pending_max, reserves_files: true, ..all });
     loop {
         let Connection { stream, remote, permit } = listener.next().await;
-        let peer = Peer { remote, permit: permit.clone(), cut: stop.child_token() };
+        let throttle = Throttle::unauthenticated();
+        let peer = Peer { remote, permit: permit.clone(), throttle, cut: stop.child_token() };
         let stream = bounded(stream, permit, peer.cut.clone());
         tasks::detach("console connection", serve(site.clone(), stream, Arc::new(peer)));
     }
@@ -66,6 +67,7 @@ async fn serve(site: Arc<Site>, stream: Revocable<TcpStream>, peer: Arc<Peer>) {
         return debug!(%remote, "console TLS handshake failed");
     };
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
+    let (throttle, permit) = (peer.throttle.clone(), peer.permit.clone());
     let service =
         service_fn(move |request| site.clone().handle(peer.clone(), request).map(Ok::<_, Infallible>));
     let serving = if is_http2 {
@@ -75,7 +77,7 @@ async fn serve(site: Arc<Site>, stream: Revocable<TcpStream>, peer: Arc<Peer>) {
             .http2()
             .max_header_list_size(limits::HEAD_BYTES_MAX)
             .keep_alive_interval(limits::IDLE_TIMEOUT);
-        builder.serve_connection(TokioIo::new(stream), service).into_owned().boxed()
+        builder.serve_connection(TokioIo::new(throttle.wrap(stream)), service).into_owned().boxed()
     } else {
         http1::Builder::new()
             .timer(TokioTimer::new())
@@ -86,7 +88,13 @@ async fn serve(site: Arc<Site>, stream: Revocable<TcpStream>, peer: Arc<Peer>) {
             .err_into()
             .boxed()
     };
-    if let Err(error) = serving.await {
-        debug!(%remote, %error, "console connection closed with an error");
+    tokio::select! {
+        served = serving => {
+            if let Err(error) = served {
+                debug!(%remote, %error, "console connection closed with an error");
+            }
+        }
+        // The stream reports an eviction only when it is used, and a throttled stream is not read.
+        () = permit.evicted() => {}
     }
 }

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc};
 use api::{Reason, Status};
 use apiserver::{
     endpoint::{Body, refusal},
-    frontend::{Credential, Frontend, Provider, tenant},
+    frontend::{Credential, Frontend, Provider, Throttle, tenant},
 };
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
@@ -69,6 +69,7 @@ pub(crate) struct Site {
 pub(crate) struct Peer {
     pub(crate) remote: SocketAddr,
     pub(crate) permit: Permit,
+    pub(crate) throttle: Throttle,
     /// Cancel this to close the connection. It is also canceled when the connection closes.
     pub(crate) cut: CancellationToken,
 }
@@ -87,7 +88,9 @@ impl Site {
         peer: Arc<Peer>,
         request: Request<Incoming>,
     ) -> BoxFuture<'static, Response> {
+        let charge = peer.throttle.charge_request(&request);
         async move {
+            let _charge = charge;
             let is_file = !NOT_FILES.contains(&request.uri().path().split('/').nth(1).unwrap_or_default());
             let result = match headers::own_origin(&request, |host| self.frontend.has_name(host)) {
                 Ok(_) if is_file => self.file(request).await,
@@ -130,6 +133,7 @@ impl Site {
         }
         let secrets = headers::secrets(request.headers()).ok_or_else(signed_out)?;
         let (record, caller) = self.check(&secrets).await?;
+        peer.throttle.lift();
         peer.permit.establish_for(|| tenant(&caller));
         match route {
             Some(Route::DescribeSession) => Ok(json_response(&self.describe(&caller, record.expires))),

@@ -19,7 +19,8 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use super::{
-    HandlerChain, drain::Drain, revocable::Revocable, tls::Settings, write_coalescing::buffer_writes,
+    HandlerChain, drain::Drain, revocable::Revocable, throttle::Throttle, tls::Settings,
+    write_coalescing::buffer_writes,
 };
 use crate::{
     authn::{Identity, Peer},
@@ -46,6 +47,7 @@ pub struct Connection {
     pub chain: Option<Arc<[CertificateDer<'static>]>>,
     /// Whether the connection came through the browser-facing listener; see [`frontend`](super::frontend).
     pub is_browser: bool,
+    pub(super) throttle: Throttle,
     permit: Option<Permit>,
     close: Notify,
 }
@@ -62,6 +64,7 @@ impl Connection {
             is_nested: false,
             chain: None,
             is_browser: false,
+            throttle: Throttle::default(),
             permit: None,
             close: Notify::new(),
         }
@@ -69,7 +72,11 @@ impl Connection {
 
     /// Attributes the connection to an authenticated user, for connection limits.
     pub fn belongs_to(&self, requester: &Identity) {
-        if let Some(permit) = self.permit.as_ref().filter(|_| !requester.is_anonymous()) {
+        if requester.is_anonymous() {
+            return;
+        }
+        self.throttle.lift();
+        if let Some(permit) = &self.permit {
             permit.establish_for(|| inflight::tenant(&requester.caller));
         }
     }
@@ -135,6 +142,7 @@ pub async fn serve_tls(
         is_nested: false,
         chain: stream.get_ref().1.peer_certificates().map(Arc::from),
         is_browser: false,
+        throttle: Throttle::unauthenticated(),
         permit: Some(permit),
         close: Notify::new(),
     };
@@ -178,6 +186,7 @@ pub async fn serve(
 ) {
     let from = Arc::new(from);
     let service = service_fn(|request: http::Request<Incoming>| {
+        let charge = from.throttle.charge_request(&request);
         let mut request = request.map(tonic::body::Body::new);
         let drain = Drain::new(&mut request);
         let (chain, from) = (chain.clone(), from.clone());
@@ -185,12 +194,15 @@ pub async fn serve(
         // retain that memory for the lifetime of the watch.
         Box::pin(async move {
             let mut response = chain.handle(&from, request).await;
+            // Draining the body needs the connection to be read.
+            drop(charge);
             drain.finish(&mut response).await;
             Ok::<_, Infallible>(response)
         })
     });
-    let builder = builder(&chain.lifecycle.tasks);
-    let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+    let builder = builder(Tracked { tasks: chain.lifecycle.tasks.clone(), throttle: from.throttle.clone() });
+    let connection =
+        builder.serve_connection_with_upgrades(TokioIo::new(from.throttle.wrap(stream)), service);
     tokio::pin!(connection);
     let mut closing = false;
     let ended = loop {
@@ -214,18 +226,22 @@ pub async fn serve(
 }
 
 /// An executor that tracks HTTP/2 request tasks, so that shutdown waits for even canceled requests to write
-/// their audit events.
+/// their audit events. It also counts them for the throttle.
 #[derive(Clone)]
-struct Tracked(TaskTracker);
+struct Tracked {
+    tasks: TaskTracker,
+    throttle: Throttle,
+}
 
 impl<F: Future<Output: Send> + Send + 'static> Executor<F> for Tracked {
     fn execute(&self, request: F) {
-        self.0.spawn(request);
+        let charge = self.throttle.charge_stream();
+        self.tasks.spawn(request.map(move |_| drop(charge)));
     }
 }
 
-fn builder(tasks: &TaskTracker) -> Builder<Tracked> {
-    let mut builder = http_client::server::builder(Tracked(tasks.clone()), Some(limits::HTTP2_STREAMS_MAX));
+fn builder(executor: Tracked) -> Builder<Tracked> {
+    let mut builder = http_client::server::builder(executor, Some(limits::HTTP2_STREAMS_MAX));
     builder.http1().timer(TokioTimer::new()).header_read_timeout(limits::HEADER_TIMEOUT);
     builder
         .http2()

@@ -13,6 +13,7 @@ mod shared_port;
 mod sni;
 #[cfg(test)]
 mod tests;
+mod throttle;
 mod tls;
 mod write_coalescing;
 
