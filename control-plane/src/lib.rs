@@ -69,6 +69,9 @@ mod kube_client;
 mod limits;
 mod options;
 mod plugins;
+#[cfg(feature = "program")]
+#[doc(hidden)]
+pub mod program;
 #[doc(hidden)]
 pub mod roles;
 #[cfg(all(feature = "simulation", target_os = "linux"))]

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Parser;
-use host::program;
-use kontiki::{ControlPlane, Options};
+use kontiki::{ControlPlane, Options, program};
 
 /// Runs the Kubernetes API server against the external store configured in `etcdServers`.
 #[derive(Parser)]

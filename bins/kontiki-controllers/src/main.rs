@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Parser;
-use host::program;
-use kontiki::roles;
+use kontiki::{program, roles};
 
 /// Runs the controllers, as kube-controller-manager does.
 #[derive(Parser)]

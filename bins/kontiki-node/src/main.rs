@@ -3,8 +3,10 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Parser;
-use host::program;
-use kontiki::agent::{self, Agent, Options};
+use kontiki::{
+    agent::{self, Agent, Options},
+    program,
+};
 
 /// Runs the pods of one node.
 #[derive(Parser)]

@@ -6,8 +6,8 @@ use clap::{Args, Subcommand, ValueEnum};
 use host::{
     addon::{self, NAME, Prometheus},
     kubeconfig::Api,
-    program,
 };
+use kontiki::program;
 use store_ctl::Table;
 
 use crate::cluster::Cluster;

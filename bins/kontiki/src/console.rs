@@ -5,8 +5,8 @@ use std::process::{Command, Stdio};
 use anyhow::Context as _;
 use clap::Args;
 use console::Files;
-use host::program;
 use http::{Method, Uri, uri::Authority};
+use kontiki::program;
 use serde::Deserialize;
 use serde_json::Value;
 

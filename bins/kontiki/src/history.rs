@@ -4,11 +4,9 @@ use ::history::wire::{self, Action, Fields, Object, Report, Verb};
 use anyhow::{Context as _, bail, ensure};
 use apiserver::endpoint::Query;
 use clap::Args;
-use host::{
-    kubeconfig::{self, Api},
-    program,
-};
+use host::kubeconfig::{self, Api};
 use http::Method;
+use kontiki::program;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use store_ctl::Table;

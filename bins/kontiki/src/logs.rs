@@ -10,7 +10,7 @@ use api::log_search::{Item, Line};
 use apiserver::endpoint::Query;
 use clap::{Args, ValueEnum};
 use futures::StreamExt as _;
-use host::program;
+use kontiki::program;
 
 use crate::cluster::Cluster;
 

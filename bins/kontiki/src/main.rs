@@ -51,8 +51,8 @@ enum Command {
     #[cfg(target_os = "linux")]
     #[command(flatten)]
     Linux(linux::Command),
-    Envtest(host::envtest::Envtest),
-    Chaos(Box<host::chaos::Chaos>),
+    Envtest(test_commands::envtest::Envtest),
+    Chaos(Box<test_commands::chaos::Chaos>),
     Console(console::Console),
     Addon(addon::Addon),
     History(history::History),

@@ -1,7 +1,7 @@
 //! `kontiki store`
 
 use clap::Args;
-use host::program;
+use kontiki::program;
 
 /// Run only the replicated key-value store, with the etcd v3 API.
 ///

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use host::ephemeral;
 use kontiki::{Cidrs, ControlPlane, testing::Cluster};
+use test_commands::ephemeral;
 
 /// Start a cluster on this machine, wait until it is ready, and leave it running.
 ///

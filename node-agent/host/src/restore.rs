@@ -101,7 +101,7 @@ pub enum Error {
     #[error(transparent)]
     Install(#[from] install::Error),
     #[error(transparent)]
-    Runtime(#[from] crate::program::Error),
+    Runtime(#[from] kontiki::program::Error),
     #[error(transparent)]
     Config(#[from] config::Error),
     #[error(transparent)]
@@ -177,7 +177,7 @@ pub fn from_backup(
     {
         progress(&format!("warning: {why}"));
     }
-    crate::program::block_on(archive.check_old_servers(mode.force))??;
+    kontiki::program::block_on(archive.check_old_servers(mode.force))??;
     let pending = archive.restore(&config.data_dir(Role::Server), member(&config)?)?;
     if config.has(Role::Agent) && !is_node {
         pending.replace_node(&config.name())?;

@@ -222,7 +222,7 @@ fn connect(pki: &Pki, servers: &[String], node: &str) -> Result<Arc<dyn Objects>
 }
 
 fn raise_file_limit(needed: u64) -> Result<(), Error> {
-    match crate::program::raise_file_limit() {
+    match kontiki::program::raise_file_limit() {
         Some(limit) if limit < needed => Err(Error::FileLimit { needed, limit }),
         _ => Ok(()),
     }

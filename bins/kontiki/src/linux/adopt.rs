@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use host::{config::Config, install, program};
+use host::{config::Config, install};
+use kontiki::program;
 use operations::identity;
 
 /// Take over the identity of the original machine after moving its disk or VM.

@@ -4,8 +4,8 @@ use std::{net::IpAddr, path::PathBuf};
 
 use anyhow::Context;
 use clap::Args;
-use host::{config::Role, disk_reserve, program};
-use kontiki::{Cidrs, CloudProvider, Component};
+use host::{config::Role, disk_reserve};
+use kontiki::{Cidrs, CloudProvider, Component, program};
 use node::Options;
 
 use super::join::{AGENT_DIR, Join};

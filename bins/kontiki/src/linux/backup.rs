@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
-use host::program;
+use kontiki::program;
 use operations::{
     ClusterAdmin,
     backup::{self, Key, Location, Options},
@@ -120,7 +120,7 @@ impl Backup {
                 let key = key.key_or_server_key(&self.server)?;
                 verify(source.as_ref().unwrap_or(&options.location), &options, &key)?;
                 if source.is_none() {
-                    host::program::block_on(Box::pin(report_volumes(&self.server)))??;
+                    program::block_on(Box::pin(report_volumes(&self.server)))??;
                 }
             }
             Command::Key => println!("{}", key_of(&data_dir()?)?),

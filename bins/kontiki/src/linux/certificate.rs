@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use host::program;
+use kontiki::program;
 use operations::join::revocation::{RevocationTarget, Revocations};
 
 use super::location::Location;

@@ -2,8 +2,8 @@
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use host::program;
 use jiff::SignedDuration;
+use kontiki::program;
 use multicluster::admin;
 use operations::join::{Invitation, clusterset::Administrator};
 use store_ctl::Table;

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Command, Subcommand};
 use host::{
     config::{self, Flags, Role},
-    program,
     service::{self, settings},
 };
+use kontiki::program;
 use operations::join::Token;
 
 use super::{agent::Agent, server::Server};

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use host::{local, program};
+use host::local;
+use kontiki::program;
 
 /// Stop a cluster started by `up`, and remove its containers, networks and mounts.
 ///

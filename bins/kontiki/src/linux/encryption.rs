@@ -1,7 +1,7 @@
 //! `kontiki encryption`
 
 use clap::{Args, Subcommand};
-use host::program;
+use kontiki::program;
 use operations::encryption;
 use store_ctl::Table;
 

@@ -5,9 +5,9 @@ use clap::Args;
 use host::{
     config::{self, Config, Role},
     install::{self, Consent},
-    program,
     service::{self, BINARY, Lock},
 };
+use kontiki::program;
 
 use super::settings::Settings;
 

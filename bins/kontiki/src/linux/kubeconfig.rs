@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::Context;
 use clap::Args;
-use host::{config, kubeconfig, local::state::Layout, program};
+use host::{config, kubeconfig, local::state::Layout};
+use kontiki::program;
 use operations::{
     ClusterAdmin,
     join::LocalServer,

@@ -6,8 +6,9 @@ use anyhow::bail;
 use clap::Args;
 use host::{
     config::{self, Config, Role},
-    install, program,
+    install,
 };
+use kontiki::program;
 use operations::ClusterAdmin;
 
 /// Remove this machine or a failed server from the cluster; `uninstall` also deletes the files.

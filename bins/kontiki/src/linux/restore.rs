@@ -6,8 +6,9 @@ use anyhow::ensure;
 use clap::Args;
 use host::{
     config::{Config, Role},
-    install, program, restore,
+    install, restore,
 };
+use kontiki::program;
 
 use super::{backup::KeyFlag, settings::Settings};
 

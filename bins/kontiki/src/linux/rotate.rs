@@ -1,7 +1,8 @@
 //! `kontiki rotate`
 
 use clap::{Args, Subcommand};
-use host::{program, rotate};
+use host::rotate;
+use kontiki::program;
 use operations::rotation::{Key, Request, administrator};
 
 use super::location::Location;

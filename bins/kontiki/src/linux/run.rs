@@ -3,9 +3,10 @@
 use clap::{Args, Parser as _};
 use host::{
     config::Role,
-    install, program,
+    install,
     service::{self, Hook, Lock, settings},
 };
+use kontiki::program;
 
 use super::config;
 use crate::{Cli, Command};

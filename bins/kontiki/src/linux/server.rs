@@ -7,8 +7,8 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use host::{config::Role, disk_reserve, program, service::settings};
-use kontiki::{Cidrs, CloudProvider, Component, ControlPlane, Options, Peer};
+use host::{config::Role, disk_reserve, service::settings};
+use kontiki::{Cidrs, CloudProvider, Component, ControlPlane, Options, Peer, program};
 
 use super::join::{Join, SERVER_DIR};
 

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use host::{program, simulated};
+use host::simulated;
+use kontiki::program;
 
 /// Add simulated nodes to a cluster, and run them in the foreground.
 ///

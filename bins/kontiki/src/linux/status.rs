@@ -2,9 +2,10 @@
 
 use clap::{Args, ValueEnum};
 use host::{
-    local, program,
+    local,
     status::{self, State},
 };
+use kontiki::program;
 use operations::backup;
 use store_ctl::Table;
 

@@ -2,7 +2,8 @@
 
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
-use host::{config::Config, program, upgrade::signature::UpgradeKey};
+use host::{config::Config, upgrade::signature::UpgradeKey};
+use kontiki::program;
 use operations::{
     ClusterAdmin,
     join::tokens::{Role, SignedDuration, Timestamp, TokenSummary},

@@ -5,8 +5,8 @@ use std::{
     time::Instant,
 };
 
-use host::{local, program};
-use kontiki::Component;
+use host::local;
+use kontiki::{Component, program};
 
 use crate::up::Up;
 

@@ -4,10 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::bail;
 use clap::{ArgGroup, Args};
-use host::{
-    program,
-    upgrade::{Candidate, own_architecture},
-};
+use host::upgrade::{Candidate, own_architecture};
+use kontiki::program;
 use operations::upgrade::{Administrator, Goal, Phase, Progress, Proposal, Spec};
 use store_ctl::Table;
 

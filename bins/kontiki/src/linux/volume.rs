@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
 use host::{
-    program, service,
+    service,
     volumes::{self, State},
 };
+use kontiki::program;
 use operations::ClusterAdmin;
 use store_ctl::Table;
 use volume_backups::{

@@ -2,11 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use kontiki::program;
+
 use super::{Finding, JOURNAL, RESTART, Subject, Verdict};
 use crate::{
     config::Config,
     local::{Error, plan::Cluster, state::Layout},
-    program,
     status::Status,
 };
 

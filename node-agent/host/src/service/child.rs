@@ -14,6 +14,7 @@ use std::{
 
 use apiserver::pki::Validity;
 use client::error::chain;
+use kontiki::program;
 use nix::unistd::{self, Gid, Uid};
 use operations::{
     ClusterAdmin,
@@ -29,7 +30,7 @@ use serde_json::Value;
 use super::{Error, health, settings};
 use crate::{
     config::{self, Config, Flags, Role, SERVER_USER},
-    data_dir, program, restore,
+    data_dir, restore,
 };
 
 /// The default `listen-etcd` address of an installed server, used by commands such as `kontiki snapshot`.

@@ -75,7 +75,7 @@ pub enum Error {
     #[error(transparent)]
     Join(#[from] operations::join::Error),
     #[error(transparent)]
-    Runtime(#[from] crate::program::Error),
+    Runtime(#[from] kontiki::program::Error),
     #[error("there is no /etc/kontiki/config.yaml: `kontiki install` writes it")]
     NotInstalled,
     #[error("`kontiki {subcommand}` is already running on this machine")]

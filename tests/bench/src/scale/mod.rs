@@ -71,7 +71,7 @@ pub async fn run(options: Options) -> anyhow::Result<()> {
     let kontiki = harness::kontiki()?;
     machine::print_environment("scale", &kontiki, false)?;
     // Each node needs a connection. Child processes inherit the raised file descriptor limit.
-    host::program::raise_file_limit();
+    kontiki::program::raise_file_limit();
     let mut programs = vec![(Program::Kontiki { path: kontiki, with_plugins: true }, u16::MAX)];
     programs.extend(options.peer.locate(true)?.map(|peer| (peer, options.peer_nodes_max)));
     let (mut clusters, mut failure) = (options.earlier_results()?, Ok(()));

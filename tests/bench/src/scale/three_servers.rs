@@ -88,7 +88,7 @@ const ROWS: [Row<Figure>; 6] = [
 pub async fn run(options: Options) -> anyhow::Result<Results> {
     let kontiki = harness::kontiki()?;
     machine::print_environment("three-servers", &kontiki, false)?;
-    host::program::raise_file_limit();
+    kontiki::program::raise_file_limit();
     let mut programs = vec![Program::Kontiki { path: kontiki, with_plugins: true }];
     match options.k3s.clone().or_else(|| harness::program("k3s")) {
         Some(path) if !options.upstream && !options.peer.no_peer => programs.push(Program::K3s { path }),

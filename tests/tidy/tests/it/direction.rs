@@ -3,7 +3,7 @@
 use tidy::{Package, Section, packages};
 
 /// Each package and the workspace packages that it may depend on. Unlisted packages (the facade crate,
-/// binaries and tests) may depend on anything.
+/// `host`, the other binaries and tests) may depend on anything.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("test-support", &[]),
     ("proto", &[]),
@@ -77,6 +77,13 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "store",
         ],
     ),
+    ("test-commands", &["api", "apiserver", "chaos", "client", "kontiki", "operations", "store-client"]),
+    // A single-role binary must not contain the installer, which is in `host`.
+    ("store-bin", &["store", "store-ctl"]),
+    ("apiserver-bin", &["kontiki"]),
+    ("scheduler-bin", &["kontiki"]),
+    ("controllers-bin", &["kontiki"]),
+    ("node-bin", &["kontiki"]),
 ];
 
 /// Additional allowed dev-dependencies: implementations of the traits that a package calls.

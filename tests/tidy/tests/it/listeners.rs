@@ -12,7 +12,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("control-plane/src/simulation/", LOOP),
     ("control-plane/src/testing/", LOOP),
     // A chaos run must fail, not retry, if it runs out of file descriptors.
-    ("node-agent/host/src/chaos/", LOOP),
+    ("control-plane/test-commands/src/chaos/", LOOP),
     // A blocking call that receives one terminal from a new container.
     ("node-agent/runtime/src/shim/io.rs", LOOP),
     // A side process follows one agent at a time, on a socket that only root can reach.

@@ -126,7 +126,7 @@ pub(crate) fn check_files() -> Result<(), Error> {
 pub(crate) async fn fetch(own: &Config, invitation: &Invitation) -> Result<Values, Error> {
     let found = invitation.find(endpoint::PATH).await?.map(api::json::from_value::<State>);
     if found.is_none() {
-        crate::program::print_error(&format!(
+        kontiki::program::print_error(&format!(
             "warning: {} is not an installed server, or is too old to share its settings: only the network \
              settings are inherited\n",
             invitation.server()
@@ -153,7 +153,7 @@ fn forbid_disputes(own: &Config, state: &State) -> Result<(), Error> {
 /// Saves the cluster's settings if `role` is about to join. A server's own node uses the server's copy.
 pub(super) fn inherit(own: &Config, role: Role) -> Result<(), super::Error> {
     let Some(invitation) = pending_invitation(own).filter(|_| role == main_role(own)) else { return Ok(()) };
-    let inherited = crate::program::block_on(fetch(own, &invitation))??;
+    let inherited = kontiki::program::block_on(fetch(own, &invitation))??;
     Ok(Overlay { inherited, change: Values::new() }.write(own)?)
 }
 
@@ -161,11 +161,11 @@ pub(super) fn inherit(own: &Config, role: Role) -> Result<(), super::Error> {
 pub(super) fn recover(own: &Config) -> Result<(), super::Error> {
     overlay::mark(own);
     let Err(damage) = Overlay::read(own) else { return Ok(()) };
-    let state = crate::program::block_on(Box::pin(endpoint::get_from_any(own)))?;
+    let state = kontiki::program::block_on(Box::pin(endpoint::get_from_any(own)))?;
     state
         .and_then(|state| restore_copy(own, &state))
         .map_err(|why| Error::Lost(damage.path.clone(), Box::new(why)))?;
-    crate::program::print_error(&format!("{damage}: restored it from the cluster\n"));
+    kontiki::program::print_error(&format!("{damage}: restored it from the cluster\n"));
     Ok(())
 }
 

@@ -7,16 +7,17 @@ use std::{
     time::Duration,
 };
 
-use kontiki::store::{self, stderr};
-#[cfg(feature = "cluster")]
-use kontiki::traces;
 use operations::files;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
+use store::stderr;
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::FmtSpan;
+
+#[cfg(feature = "monitoring")]
+use crate::traces;
 
 /// Maximum size of a configuration file, in bytes.
 const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
@@ -29,7 +30,7 @@ const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);
 pub enum Error {
     /// A file could not be read.
     #[error(transparent)]
-    Read(#[from] kontiki::FileError),
+    Read(#[from] files::FileError),
     /// A configuration file exceeds the size limit.
     #[error("{path} is larger than {CONFIG_BYTES_MAX} bytes", path = path.display())]
     TooLarge {
@@ -74,7 +75,7 @@ pub fn start_log_at(filter: &str, json: bool) {
         eprintln!("logging is disabled: {error}");
         return;
     }
-    #[cfg(feature = "cluster")]
+    #[cfg(feature = "monitoring")]
     match traces::Options::from_variables(&|name| std::env::var(name).ok()) {
         Ok(Some(options)) if !json => return start_log_with_traces(filter, options),
         Ok(_) => {}
@@ -91,7 +92,7 @@ pub fn start_log_at(filter: &str, json: bool) {
 
 /// Starts logging and trace export. The filter applies only to the log, so spans are recorded at any log
 /// level.
-#[cfg(feature = "cluster")]
+#[cfg(feature = "monitoring")]
 fn start_log_with_traces(filter: EnvFilter, options: traces::Options) {
     use tracing_subscriber::{Layer as _, layer::SubscriberExt as _, util::SubscriberInitExt as _};
 

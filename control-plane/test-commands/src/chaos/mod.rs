@@ -15,8 +15,7 @@ mod search;
 use std::{io, num::NonZeroUsize, path::PathBuf, time::Duration};
 
 use clap::{Args, value_parser};
-
-use crate::program;
+use kontiki::program;
 
 /// Find bugs in an operator by injecting faults into its API requests.
 ///

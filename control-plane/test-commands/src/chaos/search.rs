@@ -3,6 +3,7 @@
 use std::{num::NonZeroUsize, time::Instant};
 
 use chaos::{Baseline, Criteria, Expected, Failure, Faults, Injection, Planner, Profile, Topology};
+use kontiki::program;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -15,7 +16,6 @@ use super::{
     output::{self, Output, Verdict},
     run::{Record, Scenario},
 };
-use crate::program;
 
 struct Search<'a> {
     scenario: Scenario<'a>,

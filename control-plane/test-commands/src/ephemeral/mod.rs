@@ -13,10 +13,8 @@ use std::{
 };
 
 use futures::{FutureExt as _, future::LocalBoxFuture};
-use kontiki::testing;
+use kontiki::{program, testing};
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::program;
 
 /// Interval between checks of the parent process. `PR_SET_PDEATHSIG` is unsuitable, because it fires when the
 /// spawning thread exits.

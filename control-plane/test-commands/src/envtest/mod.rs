@@ -18,11 +18,11 @@ use std::{
 
 use apiserver::Pem;
 use futures::FutureExt as _;
-use kontiki::{CancellationToken, Cidrs, Component, ControlPlane, store, testing};
+use kontiki::{CancellationToken, Cidrs, Component, ControlPlane, program, store, testing};
 use operations::{files, pki::Pki};
 
 use self::flags::Flags;
-use crate::{ephemeral, program};
+use crate::ephemeral;
 
 /// An error from writing the envtest assets or running a server.
 #[derive(Debug, thiserror::Error)]
