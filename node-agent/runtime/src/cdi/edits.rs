@@ -1,5 +1,7 @@
 //! Applies a CDI device's edits to a container's OCI spec.
 
+use std::path::Path;
+
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -90,6 +92,11 @@ impl Edits {
 
 impl DeviceNode {
     fn apply(&self, document: &mut Value) -> Result<()> {
+        // libcontainer creates and chowns the node by its host path. Outside `/dev`, that path can cross a
+        // volume in which the pod swaps a symlink.
+        if !Path::new(&self.path).starts_with("/dev") {
+            return Err(Error::Invalid(format!("CDI device node {:?} is not below /dev", self.path)));
+        }
         let mut node = match (self.r#type.as_deref(), self.major) {
             (Some(kind @ ("b" | "c" | "p")), Some(major @ 1..)) => json!({
                 "path": self.path, "type": kind, "major": major, "minor": self.minor.unwrap_or(0), "fileMode": 0o666,
@@ -204,7 +211,8 @@ mod tests {
     fn unsupported_edits_are_rejected() {
         for edits in [
             json!({"hooks": [{"hookName": "startContainer", "path": "/bin/hook"}]}),
-            json!({"deviceNodes": [{"path": "/etc/passwd"}]}),
+            json!({"deviceNodes": [{"path": "/dev/file", "hostPath": "/etc/passwd"}]}),
+            json!({"deviceNodes": [{"path": "/data/null", "hostPath": "/dev/null"}]}),
             json!({"netDevices": [{"hostInterfaceName": "eth1", "name": "net0"}]}),
             json!({"intelRdt": {"closID": "gold"}}),
         ] {

@@ -168,8 +168,8 @@ fn container_path(requested: &Device) -> &str {
     if requested.container_path.is_empty() { &requested.host_path } else { &requested.container_path }
 }
 
-/// Whether a device's path is below `/dev`, the only place where libcontainer creates nodes. Other devices,
-/// such as many block volumes, are bind-mounted.
+/// Whether a device's path is below `/dev`, the only place where libcontainer can safely create nodes (see
+/// `shim::root_guard`). Other devices, such as many block volumes, are bind-mounted.
 fn is_in_dev(requested: &Device) -> bool {
     Path::new(container_path(requested)).starts_with("/dev")
 }
