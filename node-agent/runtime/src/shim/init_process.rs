@@ -30,7 +30,6 @@ use libcontainer::oci_spec::runtime::Spec;
 use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
 use nix::libc;
 use nix::sys::signal::{SigHandler, Signal, signal};
-use rustix::fs::{Mode, OFlags, ResolveFlags};
 use rustix::thread::LinkNameSpaceType;
 use serde_json::{Value, json};
 
@@ -39,7 +38,6 @@ use super::io::pipe;
 use super::labels::Transition;
 use super::overmounts::Overmounts;
 use super::process::{Process, close_all_but};
-use super::propagation::Propagation;
 use super::start_outcome::StartOutcome;
 use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
@@ -56,7 +54,6 @@ pub struct InitExecutor {
     transition: Option<Rc<Transition>>,
     filter: Option<Filter>,
     has_terminal: bool,
-    propagation: Propagation,
     overmounts: Rc<Overmounts>,
     users: Option<Rc<UserNamespaceHandle>>,
     /// The existing PID namespace to join, if any.
@@ -93,7 +90,6 @@ impl Plan {
         let filter = filter_of(&document)?;
         let has_terminal = document["process"]["terminal"].as_bool().unwrap_or(false);
         let overmounts = Rc::new(Overmounts::take_from(&mut document)?);
-        let propagation = Propagation::of(&document);
         let users = users.map(|users| UserNamespaceHandle::open(users, true)).transpose()?.map(Rc::new);
         let joined = joined_namespace(&document);
         let (joining, procfs) = match &joined {
@@ -112,7 +108,6 @@ impl Plan {
                 transition,
                 filter,
                 has_terminal,
-                propagation,
                 overmounts,
                 users,
                 joining,
@@ -181,23 +176,6 @@ fn adapt_for_libcontainer(mut document: Value, procfs: Option<&Path>) -> Value {
     document
 }
 
-/// Sets mode 755 on the parent directories of devices, which libcontainer creates world-writable. Skips those
-/// in volumes.
-fn restrict_device_directories(spec: &Spec) -> Result<()> {
-    let dev = File::open("/dev").map_err(Error::file("opening", "/dev"))?;
-    let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
-    let devices = spec.linux().iter().flat_map(|linux| linux.devices().iter().flatten());
-    let paths = devices.filter_map(|device| device.path().strip_prefix("/dev").ok());
-    for parent in paths.flat_map(|path| path.ancestors().skip(1)) {
-        if let Ok(directory) = durable_file::resolve::openat2(&dev, parent, flags, Mode::empty(), resolve) {
-            rustix::fs::fchmod(directory, Mode::from_raw_mode(0o755))
-                .map_err(Error::system("restricting a directory in /dev"))?;
-        }
-    }
-    Ok(())
-}
-
 impl Executor for InitExecutor {
     fn exec(&self, _: &Spec) -> std::result::Result<(), ExecutorError> {
         let labelled = self.transition.as_deref().map_or(Ok(()), Transition::request);
@@ -220,11 +198,8 @@ impl Executor for InitExecutor {
 
     /// Finishes the mounts. libcontainer calls this inside the new root before reporting the container as
     /// created, so incomplete mounts are never visible.
-    fn validate(&self, spec: &Spec) -> std::result::Result<(), ExecutorValidationError> {
-        let mounted = restrict_device_directories(spec)
-            .and_then(|()| self.propagation.apply())
-            .and_then(|()| self.overmounts.apply());
-        mounted.map_err(|error| ExecutorValidationError::ArgValidationError(error.chain()))?;
+    fn validate(&self, _: &Spec) -> std::result::Result<(), ExecutorValidationError> {
+        self.overmounts.apply().map_err(|error| ExecutorValidationError::ArgValidationError(error.chain()))?;
         // Create the working directory again, because a volume may hide the one that the shim created in the
         // image.
         create_directory(Path::new("/"), &self.process.cwd.to_string_lossy());

@@ -25,7 +25,6 @@ mod overmounts;
 mod pause;
 mod process;
 mod procfs;
-mod propagation;
 pub mod protocol;
 mod root_guard;
 mod serve;

@@ -1,7 +1,7 @@
 //! Recovers the path and cause of a failed mount.
 //!
-//! libcontainer mounts in a forked process, which reports only "failed to prepare rootfs". It writes the
-//! details to the shim's log.
+//! libcontainer mounts in a forked process, whose error does not name the mount. It writes the details to the
+//! shim's log.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -27,7 +27,7 @@ pub fn explain(error: Error, log: &Path, offset: u64) -> Error {
 /// Whether libcontainer failed with `EAGAIN`, as when a fork or path lookup loses a race. The node agent
 /// retries a failed creation, whereas a start error fails a pod that is never restarted.
 pub fn is_transient(why: &str) -> bool {
-    // libcontainer omits the error number of a failed fork.
+    // A failed fork is transient whatever its error number.
     ["EAGAIN", "Resource temporarily unavailable", "failed to launch init process"]
         .iter()
         .any(|text| why.contains(text))

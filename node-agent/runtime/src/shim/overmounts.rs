@@ -15,9 +15,15 @@ use libcontainer::rootfs::utils::default_devices;
 use rustix::mount::MountPropagationFlags;
 use serde_json::{Value, json};
 
-use super::propagation::requested_mode;
 use crate::error::{Error, Result};
 use crate::sys::detached_mounts::Copy;
+
+/// The OCI propagation options and their mount flags.
+const PROPAGATION: [(&str, MountPropagationFlags); 3] = [
+    ("rprivate", MountPropagationFlags::PRIVATE),
+    ("rslave", MountPropagationFlags::DOWNSTREAM),
+    ("rshared", MountPropagationFlags::SHARED),
+];
 
 /// A container's bind mounts in order, each with a clone of its source if this module attaches it.
 #[derive(Debug)]
@@ -37,7 +43,8 @@ impl Overmounts {
             if mount["type"] != "bind" {
                 continue;
             }
-            let how = requested_mode(mount).unwrap_or(MountPropagationFlags::PRIVATE);
+            let has = |name| mount["options"].as_array().into_iter().flatten().any(|option| option == name);
+            let (_, how) = PROPAGATION.into_iter().find(|(name, _)| has(*name)).unwrap_or(PROPAGATION[0]);
             let placeholder = if destination == Path::new("/dev") {
                 json!({"destination": "/dev", "type": "tmpfs", "source": "tmpfs", "options": ["nosuid", "mode=755"]})
             } else if default_devices().iter().any(|device| *device.path() == destination) {
@@ -50,7 +57,6 @@ impl Overmounts {
                 all.push((destination, None));
                 continue;
             };
-            let has = |name| mount["options"].as_array().into_iter().flatten().any(|option| option == name);
             let copy = Copy::of_all(&source)?.with_propagation(how)?;
             let copy = match (has("rro"), has("ro")) {
                 (true, _) => copy.all_read_only()?,

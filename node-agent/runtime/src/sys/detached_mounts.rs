@@ -63,7 +63,7 @@ impl Copy {
         Ok(self)
     }
 
-    /// Sets the propagation between the clone and its source. See [`propagate`].
+    /// Sets the propagation between the clone and its source.
     pub fn with_propagation(self, how: MountPropagationFlags) -> Result<Self> {
         propagate(self.0.as_fd(), how).map_err(Error::system("setting the propagation of a mount"))?;
         Ok(self)
@@ -91,7 +91,7 @@ impl Copy {
 }
 
 /// Recursively sets a mount's propagation type.
-pub fn propagate(mount: BorrowedFd<'_>, how: MountPropagationFlags) -> io::Result<()> {
+fn propagate(mount: BorrowedFd<'_>, how: MountPropagationFlags) -> io::Result<()> {
     let propagation = u64::from(how.bits());
     change(mount, &Attributes { propagation, ..Attributes::default() }, libc::AT_RECURSIVE)
 }

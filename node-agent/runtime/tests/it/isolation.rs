@@ -222,6 +222,7 @@ fn mounts_propagate_as_requested() {
             ("/both", MountPropagation::PropagationBidirectional),
             ("/in", MountPropagation::PropagationHostToContainer),
             ("/none", MountPropagation::PropagationPrivate),
+            ("/none/in", MountPropagation::PropagationHostToContainer),
         ]
         .map(|(path, propagation)| Mount { propagation: propagation.into(), ..host_mount(path, &shared) })
         .into();
@@ -233,10 +234,10 @@ fn mounts_propagate_as_requested() {
             .unwrap();
         std::fs::write(shared.join("host/file"), "").unwrap();
         let mut seen = Vec::new();
-        for at in ["/both", "/in", "/none"] {
+        for at in ["/both", "/in", "/none", "/none/in"] {
             seen.push(node.exec(&id, &["test", "-e", &format!("{at}/host/file")]).await.1 == 0);
         }
-        assert_eq!(seen, [true, true, false]);
+        assert_eq!(seen, [true, true, false, true]);
 
         for (at, on_host) in [("/none", false), ("/in", false), ("/both", true)] {
             let (output_text, code) = node.exec(&id, &["sh", "-c", &mount(at)]).await;
