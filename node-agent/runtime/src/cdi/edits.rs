@@ -2,16 +2,14 @@
 
 use std::path::Path;
 
+use libcontainer::oci_spec::runtime::{
+    self as oci, Hooks, Linux, LinuxDevice, LinuxDeviceType, LinuxIntelRdt, LinuxNetDevice, Spec, User,
+};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::error::{Error, Result};
 use crate::limits::CDI_HOOK_TIMEOUT;
 use crate::spec;
-
-/// The supported hooks, which run host binaries. `startContainer` is excluded: it runs a binary from the
-/// image, and libcontainer would give it full privileges.
-const HOOKS: [&str; 5] = ["prestart", "createRuntime", "createContainer", "poststart", "poststop"];
 
 /// `containerEdits` of a spec file.
 #[derive(Debug, Default, Deserialize)]
@@ -22,8 +20,8 @@ pub struct Edits {
     mounts: Vec<Mount>,
     hooks: Vec<Hook>,
     additional_gids: Vec<u32>,
-    intel_rdt: Option<Value>,
-    net_devices: Vec<Value>,
+    intel_rdt: Option<LinuxIntelRdt>,
+    net_devices: Vec<LinuxNetDevice>,
 }
 
 /// A device node. Unset fields default to those of the host device.
@@ -58,119 +56,123 @@ struct Hook {
     path: String,
     args: Option<Vec<String>>,
     env: Option<Vec<String>>,
-    timeout: Option<u64>,
+    timeout: Option<i64>,
 }
 
 impl Edits {
     /// Applies the edits to an OCI spec. Environment variables, device nodes and mounts replace those with
     /// the same name or path.
-    pub fn apply(&self, document: &mut Value) -> Result<()> {
+    pub fn apply(&self, document: &mut Spec) -> Result<()> {
         if self.intel_rdt.is_some() || !self.net_devices.is_empty() {
             return Err(Error::Invalid("CDI devices with intelRdt or netDevices are not supported".into()));
         }
+        let process = document.process_mut().as_mut().expect("the runtime's specs have a process");
         for variable in &self.env {
-            let name = variable.split('=').next();
-            let is_same = |old: &Value| old.as_str().is_some_and(|old| old.split('=').next() == name);
-            put(&mut document["process"]["env"], json!(variable), is_same);
-        }
-        for node in &self.device_nodes {
-            node.apply(document)?;
-        }
-        for mount in &self.mounts {
-            mount.apply(document);
-        }
-        for hook in &self.hooks {
-            hook.apply(document)?;
+            put(process.env_mut(), variable.clone(), |old| {
+                old.split('=').next() == variable.split('=').next()
+            });
         }
         // The CDI specification requires GID 0 to be ignored.
         for gid in self.additional_gids.iter().filter(|gid| **gid != 0) {
-            put(&mut document["process"]["user"]["additionalGids"], json!(gid), |old| *old == *gid);
+            put(process.user_mut().additional_gids_mut(), *gid, |old| old == gid);
         }
-        Ok(())
+        let user = process.user().clone();
+        let linux = document.linux_mut().as_mut().expect("the runtime's specs have a Linux section");
+        self.device_nodes.iter().try_for_each(|node| node.apply(linux, &user))?;
+        self.mounts.iter().for_each(|mount| mount.apply(document.mounts_mut()));
+        self.hooks.iter().try_for_each(|hook| hook.apply(document.hooks_mut().get_or_insert_default()))
     }
 }
 
 impl DeviceNode {
-    fn apply(&self, document: &mut Value) -> Result<()> {
+    fn apply(&self, linux: &mut Linux, user: &User) -> Result<()> {
         // libcontainer creates and chowns the node by its host path. Outside `/dev`, that path can cross a
         // volume in which the pod swaps a symlink.
         if !Path::new(&self.path).starts_with("/dev") {
             return Err(Error::Invalid(format!("CDI device node {:?} is not below /dev", self.path)));
         }
-        let mut node = match (self.r#type.as_deref(), self.major) {
-            (Some(kind @ ("b" | "c" | "p")), Some(major @ 1..)) => json!({
-                "path": self.path, "type": kind, "major": major, "minor": self.minor.unwrap_or(0), "fileMode": 0o666,
-            }),
+        let mut node = match (self.r#type.as_deref().and_then(|kind| kind.parse().ok()), self.major) {
+            (
+                Some(kind @ (LinuxDeviceType::B | LinuxDeviceType::C | LinuxDeviceType::P)),
+                Some(major @ 1..),
+            ) => {
+                let mut node = LinuxDevice::default();
+                node.set_path(self.path.clone().into()).set_typ(kind).set_file_mode(Some(0o666));
+                node.set_major(major.into()).set_minor(self.minor.unwrap_or(0).into());
+                node
+            }
             _ => spec::device_node(self.host_path.as_deref().unwrap_or(&self.path), &self.path)?,
         };
-        if let Some(mode) = self.file_mode {
-            node["fileMode"] = json!(mode & 0o777);
-        }
+        node.set_file_mode(self.file_mode.map(|mode| mode & 0o777).or(node.file_mode()));
         // Make the container's user and group the default owner of the device node, because the container
         // otherwise could not use it.
-        for (field, owner) in [("uid", self.uid), ("gid", self.gid)] {
-            let of_process = document["process"]["user"][field].as_u64().filter(|id| *id > 0);
-            if let Some(id) = owner.map(u64::from).or(of_process) {
-                node[field] = json!(id);
-            }
-        }
+        node.set_uid(self.uid.or(Some(user.uid()).filter(|id| *id > 0)).or(node.uid()));
+        node.set_gid(self.gid.or(Some(user.gid()).filter(|id| *id > 0)).or(node.gid()));
         let access = self.permissions.as_deref().filter(|letters| !letters.is_empty()).unwrap_or("rwm");
-        if access != "none" && node["type"] != "p" {
-            put(&mut document["linux"]["resources"]["devices"], spec::device_rule(&node, access), |_| false);
+        if access != "none" && node.typ() != LinuxDeviceType::P {
+            let rules = linux.resources_mut().get_or_insert_default().devices_mut();
+            put(rules, spec::device_rule(&node, access), |_| false);
         }
-        put(&mut document["linux"]["devices"], node, |old| old["path"] == self.path);
+        put(linux.devices_mut(), node, |old| old.path() == Path::new(&self.path));
         Ok(())
     }
 }
 
 impl Mount {
-    fn apply(&self, document: &mut Value) {
+    fn apply(&self, mounts: &mut Option<Vec<oci::Mount>>) {
         let kind = self.r#type.as_deref().filter(|kind| !kind.is_empty()).unwrap_or("bind");
-        let mut options = self.options.clone();
-        if kind == "bind" && !options.iter().any(|option| option == "bind" || option == "rbind") {
-            options.push("bind".into());
+        let mut options: Vec<&str> = self.options.iter().map(String::as_str).collect();
+        if kind == "bind" && !options.contains(&"bind") && !options.contains(&"rbind") {
+            options.push("bind");
         }
-        let place = &self.container_path;
-        let mount = json!({"destination": place, "type": kind, "source": self.host_path, "options": options});
-        put(&mut document["mounts"], mount, |old| old["destination"] == *place);
-        if let Some(mounts) = document["mounts"].as_array_mut() {
-            spec::mounts::sort(mounts);
-        }
+        let mount = spec::mounts::mount(&self.container_path, kind, &self.host_path, &options);
+        put(mounts, mount, |old| old.destination() == Path::new(&self.container_path));
+        spec::mounts::sort(mounts.get_or_insert_default());
     }
 }
 
 impl Hook {
-    fn apply(&self, document: &mut Value) -> Result<()> {
-        let name = &self.hook_name;
-        if !HOOKS.contains(&name.as_str()) {
-            return Err(Error::Invalid(format!("CDI hooks of kind {name:?} are not supported")));
-        }
-        let timeout = self.timeout.filter(|seconds| *seconds > 0).unwrap_or(CDI_HOOK_TIMEOUT.as_secs());
-        let hook = json!({"path": self.path, "args": self.args, "env": self.env, "timeout": timeout});
-        put(&mut document["hooks"][name], hook, |_| false);
+    fn apply(&self, hooks: &mut Hooks) -> Result<()> {
+        // These hooks run host binaries. `startContainer` is excluded: it runs a binary from the image, and
+        // libcontainer would give it full privileges.
+        let list = match self.hook_name.as_str() {
+            "prestart" => hooks.prestart_mut(),
+            "createRuntime" => hooks.create_runtime_mut(),
+            "createContainer" => hooks.create_container_mut(),
+            "poststart" => hooks.poststart_mut(),
+            "poststop" => hooks.poststop_mut(),
+            name => return Err(Error::Invalid(format!("CDI hooks of kind {name:?} are not supported"))),
+        };
+        let mut hook = oci::Hook::default();
+        hook.set_path(self.path.clone().into()).set_args(self.args.clone()).set_env(self.env.clone());
+        let timeout = self.timeout.filter(|seconds| *seconds > 0);
+        hook.set_timeout(Some(timeout.unwrap_or(CDI_HOOK_TIMEOUT.as_secs().cast_signed())));
+        put(list, hook, |_| false);
         Ok(())
     }
 }
 
-/// Appends `item` to a JSON array, creating the array if needed and removing entries that match `is_same`.
-fn put(list: &mut Value, item: Value, is_same: impl Fn(&Value) -> bool) {
-    let mut items = list.as_array_mut().map(std::mem::take).unwrap_or_default();
-    items.retain(|old| !is_same(old));
-    items.push(item);
-    *list = Value::Array(items);
+/// Appends `item` to a list, creating the list if needed and removing entries that match `is_same`.
+fn put<T>(list: &mut Option<Vec<T>>, item: T, is_same: impl Fn(&T) -> bool) {
+    let list = list.get_or_insert_default();
+    list.retain(|old| !is_same(old));
+    list.push(item);
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
     fn applied(edits: Value) -> Result<Value> {
-        let mut document = json!({
-            "process": {"env": ["A=old", "AB=1"], "user": {"uid": 7, "gid": 0, "additionalGids": [5]}},
+        let document = json!({
+            "process": {"env": ["A=old", "AB=1"], "cwd": "/", "user": {"uid": 7, "gid": 0, "additionalGids": [5]}},
             "mounts": [{"destination": "/opt/a/b"}, {"destination": "/opt/a", "source": "/old"}],
             "linux": {"resources": {"devices": [{"allow": false, "access": "rwm"}]}},
         });
-        serde_json::from_value::<Edits>(edits).unwrap().apply(&mut document).map(|()| document)
+        let mut document = serde_json::from_value(document).unwrap();
+        serde_json::from_value::<Edits>(edits).unwrap().apply(&mut document).map(|()| json!(document))
     }
 
     #[test]

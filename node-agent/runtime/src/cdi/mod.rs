@@ -12,8 +12,8 @@ mod registry;
 
 use std::path::PathBuf;
 
+use libcontainer::oci_spec::runtime::Spec;
 use proto::cri::ContainerConfig;
-use serde_json::Value;
 
 use crate::error::Result;
 use registry::Registry;
@@ -26,7 +26,7 @@ pub const NVIDIA_HANDLER: &str = "nvidia";
 
 /// Adds a container's requested devices to its OCI spec. Later directories take precedence.
 pub fn inject(
-    document: &mut Value,
+    document: &mut Spec,
     config: &ContainerConfig,
     handler: &str,
     directories: &[PathBuf],
@@ -45,9 +45,9 @@ pub fn inject(
 }
 
 /// The CDI names of the GPUs in the container's `NVIDIA_VISIBLE_DEVICES`.
-fn visible_gpus(document: &Value) -> Vec<String> {
-    let mut variables = document["process"]["env"].as_array().into_iter().flatten();
-    let list = variables.find_map(|entry| entry.as_str()?.strip_prefix("NVIDIA_VISIBLE_DEVICES="));
+fn visible_gpus(document: &Spec) -> Vec<String> {
+    let mut variables = document.process().iter().flat_map(|process| process.env().iter().flatten());
+    let list = variables.find_map(|entry| entry.strip_prefix("NVIDIA_VISIBLE_DEVICES="));
     let ids =
         list.unwrap_or_default().split(',').map(str::trim).filter(|id| !matches!(*id, "" | "none" | "void"));
     ids.map(|id| format!("nvidia.com/gpu={}", id.trim_start_matches("nvidia.com/gpu="))).collect()

@@ -125,11 +125,13 @@ mod tests {
         let directories = ["etc", "run", "none"].map(|name| node.path().join(name));
         directories[..2].iter().for_each(|directory| fs::create_dir(directory).unwrap());
         files.iter().for_each(|(path, text)| fs::write(node.path().join(path), text).unwrap());
-        let mut document = json!({"process": {"env": []}, "mounts": []});
+        let mut document =
+            serde_json::from_value(json!({"process": {"env": [], "cwd": "/", "user": {}}, "linux": {}}))
+                .unwrap();
         for edits in Registry::read(&directories).resolve(names).map_err(|error| error.chain())? {
             edits.apply(&mut document).unwrap();
         }
-        Ok(document["process"]["env"].to_string())
+        Ok(json!(document)["process"]["env"].to_string())
     }
 
     const YAML: &str = "cdiVersion: 0.6.0\nkind: a.com/gpu\ncontainerEdits: {env: [ALL=1]}\ndevices:\n\

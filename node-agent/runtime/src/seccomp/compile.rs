@@ -12,14 +12,14 @@
 use std::collections::BTreeMap;
 
 use super::filter::Instruction;
-use super::profile::{Action, Condition, Operator, Profile};
+use super::profile::{Action, Condition, Operator, Profile, Rule};
 use super::syscalls::{Architecture, HOST_ARCHITECTURES, first_unknown_number, number};
 use crate::error::{Error, Result};
 
 /// The kernel's maximum BPF program length, in instructions.
 const INSTRUCTIONS_MAX: usize = 4096;
 /// Maximum number of system call arguments.
-const ARGUMENTS: u32 = 6;
+const ARGUMENTS: usize = 6;
 
 /// Offsets in `struct seccomp_data` of the system call number, the architecture, and the arguments (8 bytes
 /// each).
@@ -45,7 +45,7 @@ const FAIL: u8 = u8::MAX;
 
 /// Arguments that the kernel truncates to 32 bits. A 64-bit comparison could be bypassed by setting the upper
 /// bits.
-const HALVES: [(&str, &[u32]); 20] = [
+const HALVES: [(&str, &[usize]); 20] = [
     ("arch_prctl", &[0]),
     ("bpf", &[0]),
     ("fcntl", &[1]),
@@ -84,7 +84,11 @@ type Test = (Condition, bool);
 
 /// Compiles a profile to BPF instructions.
 pub fn compile(profile: &Profile) -> Result<Vec<Instruction>> {
-    let named = |name: &str| profile.architectures.iter().flatten().any(|known| known == name);
+    let actions = profile.syscalls().iter().flatten().map(Rule::action);
+    if actions.chain([profile.default_action()]).any(|action| action == Action::ScmpActNotify) {
+        return Err(Error::Invalid("the seccomp action SCMP_ACT_NOTIFY is not supported".into()));
+    }
+    let named = |name| profile.architectures().iter().flatten().any(|known| *known == name);
     let [own, other] = HOST_ARCHITECTURES;
     let mut program = vec![Instruction(LOAD, 0, 0, ARCHITECTURE_AT)];
     for architecture in [Some(own), Some(other).filter(|other| named(other.name()))].into_iter().flatten() {
@@ -93,7 +97,7 @@ pub fn compile(profile: &Profile) -> Result<Vec<Instruction>> {
         program.push(jump(block.len()));
         program.extend(block);
     }
-    program.push(Instruction(RETURN, 0, 0, result(Action::KillProcess, None)));
+    program.push(Instruction(RETURN, 0, 0, result(Action::ScmpActKillProcess, None)));
     if program.len() > INSTRUCTIONS_MAX {
         let length = program.len();
         return Err(Error::Invalid(format!("the seccomp profile is too long: {length} instructions")));
@@ -103,16 +107,7 @@ pub fn compile(profile: &Profile) -> Result<Vec<Instruction>> {
 
 /// Encodes an action as a `SECCOMP_RET_*` value.
 fn result(action: Action, errno: Option<u32>) -> u32 {
-    let errno = errno.unwrap_or(NOT_PERMITTED) & 0xffff;
-    match action {
-        Action::KillProcess => 0x8000_0000,
-        Action::KillThread => 0,
-        Action::Trap => 0x0003_0000,
-        Action::Errno => 0x0005_0000 | errno,
-        Action::Trace => 0x7ff0_0000 | errno,
-        Action::Log => 0x7ffc_0000,
-        Action::Allow => 0x7fff_0000,
-    }
+    action.as_u32(Some(errno.unwrap_or(NOT_PERMITTED) & 0xffff))
 }
 
 fn block(profile: &Profile, architecture: Architecture) -> Result<Vec<Instruction>> {
@@ -124,16 +119,16 @@ fn block(profile: &Profile, architecture: Architecture) -> Result<Vec<Instructio
 /// Groups system call numbers into ranges with the same verdict, keyed by each range's first number.
 fn ranges(profile: &Profile, architecture: Architecture) -> Result<Vec<(u32, Verdict)>> {
     let plain = |otherwise| Verdict { rules: Vec::new(), otherwise };
-    let default = result(profile.default_action, profile.default_errno_ret);
-    let unknown = match profile.default_action {
-        Action::Errno => result(Action::Errno, Some(NO_SUCH_CALL)),
+    let default = result(profile.default_action(), profile.default_errno_ret());
+    let unknown = match profile.default_action() {
+        Action::ScmpActErrno => result(Action::ScmpActErrno, Some(NO_SUCH_CALL)),
         _ => default,
     };
     let newer = first_unknown_number(architecture);
     let gap = |number: u32| plain(if number >= newer { unknown } else { default });
     let mut starts = BTreeMap::from([(0, plain(default)), (newer, plain(unknown))]);
     if architecture == Architecture::X86_64 {
-        starts.insert(X32, plain(result(Action::Errno, Some(NO_SUCH_CALL))));
+        starts.insert(X32, plain(result(Action::ScmpActErrno, Some(NO_SUCH_CALL))));
     }
     for (number, verdict) in verdicts(profile, architecture, default)? {
         starts.insert(number, verdict);
@@ -155,17 +150,18 @@ type Found = (Vec<(Vec<Test>, u32)>, Option<u32>);
 /// unconditional rule is the fallback.
 fn verdicts(profile: &Profile, architecture: Architecture, default: u32) -> Result<BTreeMap<u32, Verdict>> {
     let mut found: BTreeMap<u32, Found> = BTreeMap::new();
-    for rule in profile.syscalls.iter().flatten() {
-        let action = result(rule.action, rule.errno_ret);
-        let conditions = rule.args.as_deref().unwrap_or(&[]);
-        if let Some(wrong) = conditions.iter().find(|condition| condition.index >= ARGUMENTS) {
-            return Err(Error::Invalid(format!("invalid system call argument index {}", wrong.index)));
+    for rule in profile.syscalls().iter().flatten() {
+        let action = result(rule.action(), rule.errno_ret());
+        let conditions = rule.args().as_deref().unwrap_or(&[]);
+        if let Some(wrong) = conditions.iter().find(|condition| condition.index() >= ARGUMENTS) {
+            return Err(Error::Invalid(format!("invalid system call argument index {}", wrong.index())));
         }
         // Ignore unknown names, which belong to other architectures or newer kernels.
-        for (name, number) in rule.names.iter().filter_map(|name| Some((name, number(architecture, name)?))) {
+        for (name, number) in rule.names().iter().filter_map(|name| Some((name, number(architecture, name)?)))
+        {
             let (rules, otherwise) = found.entry(number).or_default();
             let halves = HALVES.iter().find(|(call, _)| call == name).map_or(&[][..], |(_, halves)| halves);
-            let tests = conditions.iter().map(|c| (*c, halves.contains(&c.index)));
+            let tests = conditions.iter().map(|c| (*c, halves.contains(&c.index())));
             let tests: Vec<Test> = tests.collect();
             if tests.is_empty() {
                 otherwise.get_or_insert(action);
@@ -182,7 +178,10 @@ fn verdicts(profile: &Profile, architecture: Architecture, default: u32) -> Resu
 }
 
 fn has_alternatives(conditions: &[Condition]) -> bool {
-    conditions.iter().enumerate().any(|(at, one)| conditions[..at].iter().any(|two| one.index == two.index))
+    conditions
+        .iter()
+        .enumerate()
+        .any(|(at, one)| conditions[..at].iter().any(|two| one.index() == two.index()))
 }
 
 fn jump(distance: usize) -> Instruction {
@@ -228,19 +227,19 @@ fn emit_verdict(verdict: &Verdict) -> Vec<Instruction> {
 /// Emits a comparison that falls through if the condition holds. BPF registers have 32 bits, so an argument
 /// is compared in halves, upper half first.
 fn test((condition, lower_only): &Test) -> Vec<Instruction> {
-    let Condition { index, value, value_two, op } = *condition;
-    let place = ARGUMENTS_AT + 8 * index;
+    let (value, value_two, op) = (condition.value(), condition.value_two().unwrap_or(0), condition.op());
+    let place = ARGUMENTS_AT + 8 * condition.index() as u32;
     let halves = |value: u64| ((value >> 32) as u32, value as u32);
     let (upper, lower) = halves(value);
     let (load_upper, load_lower) = (Instruction(LOAD, 0, 0, place + 4), Instruction(LOAD, 0, 0, place));
     let last = match op {
-        Operator::Equal => Instruction(IF_EQUAL, 0, FAIL, lower),
-        Operator::NotEqual => Instruction(IF_EQUAL, FAIL, 0, lower),
-        Operator::Greater => Instruction(IF_GREATER, 0, FAIL, lower),
-        Operator::LessOrEqual => Instruction(IF_GREATER, FAIL, 0, lower),
-        Operator::GreaterOrEqual => Instruction(IF_GREATER_OR_EQUAL, 0, FAIL, lower),
-        Operator::Less => Instruction(IF_GREATER_OR_EQUAL, FAIL, 0, lower),
-        Operator::MaskedEqual => {
+        Operator::ScmpCmpEq => Instruction(IF_EQUAL, 0, FAIL, lower),
+        Operator::ScmpCmpNe => Instruction(IF_EQUAL, FAIL, 0, lower),
+        Operator::ScmpCmpGt => Instruction(IF_GREATER, 0, FAIL, lower),
+        Operator::ScmpCmpLe => Instruction(IF_GREATER, FAIL, 0, lower),
+        Operator::ScmpCmpGe => Instruction(IF_GREATER_OR_EQUAL, 0, FAIL, lower),
+        Operator::ScmpCmpLt => Instruction(IF_GREATER_OR_EQUAL, FAIL, 0, lower),
+        Operator::ScmpCmpMaskedEq => {
             let (wanted_upper, wanted_lower) = halves(value_two);
             let of = |load, mask, wanted| {
                 [load, Instruction(AND, 0, 0, mask), Instruction(IF_EQUAL, 0, FAIL, wanted)]
@@ -255,15 +254,15 @@ fn test((condition, lower_only): &Test) -> Vec<Instruction> {
         // If the upper 32 bits of the argument and the operand differ, they decide the result, and the two
         // instructions that compare the lower 32 bits are skipped.
         match op {
-            Operator::Equal => program.push(Instruction(IF_EQUAL, 0, FAIL, upper)),
-            Operator::NotEqual => program.push(Instruction(IF_EQUAL, 0, 2, upper)),
-            Operator::Greater | Operator::GreaterOrEqual => {
+            Operator::ScmpCmpEq => program.push(Instruction(IF_EQUAL, 0, FAIL, upper)),
+            Operator::ScmpCmpNe => program.push(Instruction(IF_EQUAL, 0, 2, upper)),
+            Operator::ScmpCmpGt | Operator::ScmpCmpGe => {
                 program.extend([Instruction(IF_GREATER, 3, 0, upper), Instruction(IF_EQUAL, 0, FAIL, upper)])
             }
-            Operator::Less | Operator::LessOrEqual => {
+            Operator::ScmpCmpLt | Operator::ScmpCmpLe => {
                 program.extend([Instruction(IF_GREATER, FAIL, 0, upper), Instruction(IF_EQUAL, 0, 2, upper)])
             }
-            Operator::MaskedEqual => {}
+            Operator::ScmpCmpMaskedEq => {}
         }
     }
     program.extend([load_lower, last]);
@@ -272,7 +271,9 @@ fn test((condition, lower_only): &Test) -> Vec<Instruction> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::default_profile;
+    use libcontainer::oci_spec::runtime::{Capability, LinuxSeccompArgBuilder};
+
+    use super::super::{default_profile, profile};
     use super::*;
 
     /// A minimal BPF interpreter.
@@ -315,7 +316,7 @@ mod tests {
 
     #[test]
     fn the_default_profile_allows_what_programs_need_and_no_more() {
-        let (plain, admin) = (default_profile(&[]), default_profile(&["CAP_SYS_ADMIN".into()]));
+        let (plain, admin) = (default_profile(&[].into()), default_profile(&[Capability::SysAdmin].into()));
         const NEW_USER_NAMESPACE: u64 = 0x1000_0000;
         for (name, first, without, with) in [
             ("read", 0, ALLOW, ALLOW),
@@ -358,7 +359,7 @@ mod tests {
         const GET_ATTRIBUTES: u64 = 0x801c_581f;
         const SET_ATTRIBUTES: u64 = 0x401c_5820;
         const UNSUPPORTED: u32 = 0x0005_0019;
-        let profile = default_profile(&[]);
+        let profile = default_profile(&[].into());
         let program = compile(&profile).unwrap();
         for architecture in HOST_ARCHITECTURES {
             let ioctl = number(architecture, "ioctl").unwrap();
@@ -366,7 +367,7 @@ mod tests {
                 .map(|command| run(&program, architecture.audit(), ioctl, [3, command, 0, 0, 0, 0]));
             assert_eq!(verdicts, [ALLOW, UNSUPPORTED, UNSUPPORTED]);
         }
-        let mut names = profile.syscalls.iter().flatten().flat_map(|rule| &rule.names);
+        let mut names = profile.syscalls().iter().flatten().flat_map(Rule::names);
         assert!(names.all(|name| name != "file_setattr"));
     }
 
@@ -375,7 +376,7 @@ mod tests {
         let deny = r#"{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [
             {"names": ["mount"], "action": "SCMP_ACT_ERRNO"},
             {"names": ["ioctl"], "action": "SCMP_ACT_ERRNO", "args": [{"index": 1, "value": 21522, "op": "SCMP_CMP_EQ"}]}]}"#;
-        let profile: Profile = serde_json::from_str(deny).unwrap();
+        let profile = profile::parse(deny.as_bytes()).unwrap();
         let program = compile(&profile).unwrap();
         let (x86_64, x86) = (Architecture::X86_64, Architecture::X86);
         if HOST_ARCHITECTURES[0] == x86_64 {
@@ -396,9 +397,9 @@ mod tests {
 
     #[test]
     fn each_syscall_gets_the_action_of_its_rule() {
-        let profile = default_profile(&[]);
+        let profile = default_profile(&[].into());
         let program = compile(&profile).unwrap();
-        for name in profile.syscalls.iter().flatten().filter(|r| r.args.is_none()).flat_map(|r| &r.names) {
+        for name in profile.syscalls().iter().flatten().filter(|r| r.args().is_none()).flat_map(Rule::names) {
             let Some(number) = number(HOST_ARCHITECTURES[0], name) else { continue };
             let expected = if name == "clone3" { NONE } else { ALLOW };
             assert_eq!(run(&program, HOST_ARCHITECTURES[0].audit(), number, [0; 6]), expected, "{name}");
@@ -411,23 +412,19 @@ mod tests {
         const BIG: u64 = 5 << 32 | 7;
         let around = [0, 7, 6 << 32, 5 << 32 | 6, BIG, 5 << 32 | 8, 4 << 32 | 9, u64::MAX];
         let table: [(Operator, Holds); 7] = [
-            (Operator::Equal, |a| a == BIG),
-            (Operator::NotEqual, |a| a != BIG),
-            (Operator::Less, |a| a < BIG),
-            (Operator::LessOrEqual, |a| a <= BIG),
-            (Operator::Greater, |a| a > BIG),
-            (Operator::GreaterOrEqual, |a| a >= BIG),
-            (Operator::MaskedEqual, |a| a & BIG == 4 << 32 | 1),
+            (Operator::ScmpCmpEq, |a| a == BIG),
+            (Operator::ScmpCmpNe, |a| a != BIG),
+            (Operator::ScmpCmpLt, |a| a < BIG),
+            (Operator::ScmpCmpLe, |a| a <= BIG),
+            (Operator::ScmpCmpGt, |a| a > BIG),
+            (Operator::ScmpCmpGe, |a| a >= BIG),
+            (Operator::ScmpCmpMaskedEq, |a| a & BIG == 4 << 32 | 1),
         ];
         for (op, holds) in table {
-            let condition = Condition { index: 0, value: BIG, value_two: 4 << 32 | 1, op };
-            let rule = super::super::profile::Rule {
-                names: vec!["read".into()],
-                action: Action::Allow,
-                errno_ret: None,
-                args: Some(vec![condition]),
-            };
-            let profile = Profile { syscalls: Some(vec![rule]), ..default_profile(&[]) };
+            let condition = LinuxSeccompArgBuilder::default().op(op).value(BIG).value_two(4_u64 << 32 | 1);
+            let mut rule = profile::rule(&["read"], Action::ScmpActAllow);
+            rule.set_args(Some(vec![condition.build().unwrap()]));
+            let profile = profile::deny_except(vec![rule]);
             for argument in around {
                 let expected = if holds(argument) { ALLOW } else { REFUSE };
                 assert_eq!(evaluate(&profile, "read", argument), expected, "{op:?} {argument:#x}");
@@ -441,7 +438,7 @@ mod tests {
             {"names": ["mkdir", "mkdirat", "no_such_call"], "action": "SCMP_ACT_ERRNO", "errnoRet": 13, "args": null},
             {"names": ["kill"], "action": "SCMP_ACT_KILL", "args": [
                 {"index": 1, "value": 9, "op": "SCMP_CMP_EQ"}, {"index": 1, "value": 15, "valueTwo": 0, "op": "SCMP_CMP_EQ"}]}]}"#;
-        let profile: Profile = serde_json::from_str(text).unwrap();
+        let profile = profile::parse(text.as_bytes()).unwrap();
         assert_eq!(evaluate(&profile, "mkdirat", 0), 0x0005_000d);
         assert_eq!(evaluate(&profile, "read", 0), ALLOW);
         let kill = |signal| {

@@ -1,5 +1,6 @@
 //! Compiled seccomp filters and their installation.
 
+use libcontainer::oci_spec::runtime::LinuxSeccompFilterFlag as Flag;
 use nix::libc;
 use serde::{Deserialize, Serialize};
 
@@ -18,21 +19,20 @@ pub struct Filter {
     program: Vec<Instruction>,
 }
 
-/// The supported profile flags and their kernel values.
-const FLAGS: [(&str, u32); 3] = [
-    // A no-op, because the process is single-threaded when the filter is installed.
-    ("SECCOMP_FILTER_FLAG_TSYNC", 0),
-    ("SECCOMP_FILTER_FLAG_LOG", 2),
-    ("SECCOMP_FILTER_FLAG_SPEC_ALLOW", 4),
-];
-
 impl Filter {
     /// Compiles a profile.
     pub fn of(profile: &Profile) -> Result<Self> {
         let mut flags = 0;
-        for name in profile.flags.iter().flatten() {
-            let known = FLAGS.iter().find(|(flag, _)| flag == name);
-            flags |= known.ok_or_else(|| Error::Invalid(format!("unknown seccomp flag {name:?}")))?.1;
+        for flag in profile.flags().iter().flatten() {
+            flags |= match flag {
+                // A no-op, because the process is single-threaded when the filter is installed.
+                Flag::SeccompFilterFlagTsync => 0,
+                Flag::SeccompFilterFlagLog => 2,
+                Flag::SeccompFilterFlagSpecAllow => 4,
+                Flag::SeccompFilterFlagWaitKillableRecv => {
+                    return Err(Error::Invalid(format!("the seccomp flag {flag} is not supported")));
+                }
+            };
         }
         Ok(Self { flags, program: compile(profile)? })
     }
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn the_kernel_takes_the_default_profile_and_enforces_it() {
-        let filter = Filter::of(&default_profile(&[])).unwrap();
+        let filter = Filter::of(&default_profile(&[].into())).unwrap();
         let filter: Filter = serde_json::from_str(&serde_json::to_string(&filter).unwrap()).unwrap();
         // The filter applies only to this thread, which exits with the test.
         let limited = std::thread::spawn(move || {

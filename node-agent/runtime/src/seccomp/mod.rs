@@ -12,7 +12,7 @@
 mod compile;
 mod default;
 mod filter;
-mod profile;
+pub mod profile;
 mod syscalls;
 
 pub use default::default_profile;

@@ -1,104 +1,65 @@
 //! The seccomp profile format: the `linux.seccomp` section of the OCI runtime specification, also used for
 //! `Localhost` profile files.
 
-use serde::{Deserialize, Serialize};
+pub use libcontainer::oci_spec::runtime::{
+    LinuxSeccomp as Profile, LinuxSeccompAction as Action, LinuxSeccompArg as Condition,
+    LinuxSeccompOperator as Operator, LinuxSyscall as Rule,
+};
+use serde::Deserialize;
 
-/// A seccomp profile.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Profile {
-    /// The action for system calls that match no rule.
-    pub default_action: Action,
-    /// The errno for the default action, if it returns one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub default_errno_ret: Option<u32>,
-    /// Architectures to allow in addition to the native one, such as `SCMP_ARCH_X86`.
-    pub architectures: Option<Vec<String>>,
-    /// Flags for `seccomp(2)`, such as `SECCOMP_FILTER_FLAG_LOG`.
-    pub flags: Option<Vec<String>>,
-    /// The rules.
-    pub syscalls: Option<Vec<Rule>>,
+/// Parses a profile file. Unknown architectures are ignored, because they cannot be this machine's.
+pub fn parse(text: &[u8]) -> serde_json::Result<Profile> {
+    #[derive(Deserialize)]
+    struct File {
+        architectures: Option<Vec<String>>,
+        #[serde(flatten)]
+        profile: Profile,
+    }
+    let File { architectures, mut profile } = api::json::from_slice(text)?;
+    let known = architectures.map(|names| names.iter().filter_map(|name| name.parse().ok()).collect());
+    profile.set_architectures(known);
+    Ok(profile)
 }
 
-/// A rule that assigns an action to a set of system calls.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Rule {
-    /// The system call names.
-    pub names: Vec<String>,
-    /// The action to take on a match.
-    pub action: Action,
-    /// The errno for the action, if it returns one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub errno_ret: Option<u32>,
-    /// Conditions on the system call's arguments, which must all hold. However, if two conditions test the
-    /// same argument, any one condition in the list is enough for a match.
-    pub args: Option<Vec<Condition>>,
+/// Returns a profile that denies the system calls that match no rule.
+pub fn deny_except(rules: Vec<Rule>) -> Profile {
+    let mut profile = Profile::default();
+    profile.set_default_action(Action::ScmpActErrno).set_syscalls(Some(rules));
+    profile
 }
 
-/// A condition on a system call argument.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Condition {
-    /// The zero-based argument index.
-    pub index: u32,
-    /// The value to compare with, or the mask for [`Operator::MaskedEqual`].
-    pub value: u64,
-    /// The expected value of the masked argument.
-    #[serde(default)]
-    pub value_two: u64,
-    /// The comparison operator.
-    pub op: Operator,
+/// Returns an unconditional rule for these system calls.
+pub fn rule(names: &[&str], action: Action) -> Rule {
+    let mut rule = Rule::default();
+    rule.set_names(names.iter().map(ToString::to_string).collect()).set_action(action);
+    rule
 }
 
-/// The action to take for a system call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Action {
-    /// Allows the call.
-    #[serde(rename = "SCMP_ACT_ALLOW")]
-    Allow,
-    /// Allows and logs the call.
-    #[serde(rename = "SCMP_ACT_LOG")]
-    Log,
-    /// Fails the call with an errno.
-    #[serde(rename = "SCMP_ACT_ERRNO")]
-    Errno,
-    /// Passes the call to a ptrace tracer.
-    #[serde(rename = "SCMP_ACT_TRACE")]
-    Trace,
-    /// Sends SIGSYS to the thread.
-    #[serde(rename = "SCMP_ACT_TRAP")]
-    Trap,
-    /// Kills the thread.
-    #[serde(rename = "SCMP_ACT_KILL", alias = "SCMP_ACT_KILL_THREAD")]
-    KillThread,
-    /// Kills the process.
-    #[serde(rename = "SCMP_ACT_KILL_PROCESS")]
-    KillProcess,
-}
+#[cfg(test)]
+mod tests {
+    use libcontainer::oci_spec::runtime::Arch;
 
-/// How an argument is compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Operator {
-    /// `argument != value`.
-    #[serde(rename = "SCMP_CMP_NE")]
-    NotEqual,
-    /// `argument < value`.
-    #[serde(rename = "SCMP_CMP_LT")]
-    Less,
-    /// `argument <= value`.
-    #[serde(rename = "SCMP_CMP_LE")]
-    LessOrEqual,
-    /// `argument == value`.
-    #[serde(rename = "SCMP_CMP_EQ")]
-    Equal,
-    /// `argument >= value`.
-    #[serde(rename = "SCMP_CMP_GE")]
-    GreaterOrEqual,
-    /// `argument > value`.
-    #[serde(rename = "SCMP_CMP_GT")]
-    Greater,
-    /// `(argument & value) == value_two`.
-    #[serde(rename = "SCMP_CMP_MASKED_EQ")]
-    MaskedEqual,
+    use super::super::Filter;
+    use super::*;
+
+    #[test]
+    fn unknown_architectures_and_fields_are_ignored() {
+        let text = r#"{"defaultAction": "SCMP_ACT_LOG", "archMap": [], "architectures":
+            ["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_NEW", "SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"]}"#;
+        let known = vec![Arch::ScmpArchX86_64, Arch::ScmpArchX86, Arch::ScmpArchAarch64, Arch::ScmpArchArm];
+        assert_eq!(*parse(text.as_bytes()).unwrap().architectures(), Some(known));
+    }
+
+    #[test]
+    fn a_profile_that_cannot_be_enforced_is_refused() {
+        for text in [
+            r#"{"syscalls": []}"#,
+            r#"{"defaultAction": "SCMP_ACT_NOTIFY"}"#,
+            r#"{"defaultAction": "SCMP_ACT_LOG", "syscalls": [{"names": ["read"]}]}"#,
+            r#"{"defaultAction": "SCMP_ACT_LOG", "syscalls": [{"names": ["read"], "action": "SCMP_ACT_NOTIFY"}]}"#,
+            r#"{"defaultAction": "SCMP_ACT_LOG", "flags": ["SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV"]}"#,
+        ] {
+            assert!(!parse(text.as_bytes()).is_ok_and(|profile| Filter::of(&profile).is_ok()), "{text}");
+        }
+    }
 }

@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use libcontainer::oci_spec::runtime::Arch;
+
 /// A system call ABI. The variants are in the column order of `data/syscalls.txt`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Architecture {
@@ -35,12 +37,12 @@ impl Architecture {
     }
 
     /// Returns the name used in seccomp profiles.
-    pub fn name(self) -> &'static str {
+    pub fn name(self) -> Arch {
         match self {
-            Self::X86_64 => "SCMP_ARCH_X86_64",
-            Self::X86 => "SCMP_ARCH_X86",
-            Self::Aarch64 => "SCMP_ARCH_AARCH64",
-            Self::Arm => "SCMP_ARCH_ARM",
+            Self::X86_64 => Arch::ScmpArchX86_64,
+            Self::X86 => Arch::ScmpArchX86,
+            Self::Aarch64 => Arch::ScmpArchAarch64,
+            Self::Arm => Arch::ScmpArchArm,
         }
     }
 }

@@ -173,7 +173,7 @@ impl Runtime {
             selinux: selinux.as_ref(),
             sandbox_context: &sandbox_context,
         };
-        let mut document = request.specification()?;
+        let (mut document, working_directory) = (request.specification()?, request.working_directory());
         let handler = sandbox.record.lock().handler.clone();
         cdi::inject(&mut document, &config, &handler, &self.options.cdi_spec_dirs)?;
         file_label.map_or(Ok(()), |label| relabel_mounts(&config, sandbox, label))?;
@@ -204,7 +204,7 @@ impl Runtime {
             volumes,
             images,
             anonymous_volumes: anonymous_volumes(image, &directory)?,
-            working_directory: document["process"]["cwd"].as_str().unwrap_or("/").to_string(),
+            working_directory,
             log: record.log_path.clone(),
             tty: config.tty,
             stdin: config.stdin,
@@ -258,8 +258,8 @@ impl Runtime {
             return Err(Error::Shim(why));
         }
         self.cgroups.update(&container.record.cgroup, &spec::resources::optional(&container.limits()))?;
-        let document: serde_json::Value = files::read_json(&container.directory.join("config.json"))?;
-        self.cgroups.deny_console(&container.record.cgroup, &document["linux"]["resources"]["devices"])?;
+        let stored: spec::Stored = files::read_json(&container.directory.join("config.json"))?;
+        self.cgroups.deny_console(&container.record.cgroup, &stored.linux.resources)?;
         let started = sandbox.shim.command(&Request::Start { id: container.id.clone() }).await;
         // Read the state now, because the caller may request the status before the shim's notification
         // arrives.
@@ -345,8 +345,8 @@ impl Runtime {
         if container.phase() != Some(Phase::Running) {
             return Err(Error::State(format!("container {id} is not running")));
         }
-        let document: serde_json::Value = files::read_json(&container.directory.join("config.json"))?;
-        let process = spec::exec_process(&document, command, tty)?;
+        let stored: spec::Stored = files::read_json(&container.directory.join("config.json"))?;
+        let process = Box::new(stored.exec_process(command, tty)?);
         let params = Exec { id: container.id.clone(), process, tty, stdin, kill_on_disconnect };
         Ok((self.sandbox(&container.sandbox)?, params))
     }

@@ -10,13 +10,14 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
+use libcontainer::oci_spec::runtime::Mount;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags};
-use serde_json::{Value, json};
 
 use super::protocol::AnonymousVolumes;
 use crate::error::{Error, Result};
 use crate::limits::{LAYER_DEPTH_MAX, PATH_BYTES_MAX, SYMLINKS_MAX};
 use crate::lsm::relabel::relabel;
+use crate::spec::mounts::bind;
 use crate::sys::files;
 
 /// The extended attribute that stores file capabilities.
@@ -26,13 +27,18 @@ const CAPABILITIES: &str = "security.capability";
 ///
 /// An image `VOLUME` at or below another mount is skipped, because it would hide the pod's data or part of
 /// `/proc`, `/sys` or `/dev`.
-pub fn add(volumes: &AnonymousVolumes, root: &Path, label: Option<&str>, document: &mut Value) -> Result<()> {
-    let Some(mounts) = document["mounts"].as_array_mut().filter(|_| !volumes.paths.is_empty()) else {
+pub fn add(
+    volumes: &AnonymousVolumes,
+    root: &Path,
+    label: Option<&str>,
+    mounts: &mut Vec<Mount>,
+) -> Result<()> {
+    if volumes.paths.is_empty() {
         return Ok(());
-    };
-    let destinations = mounts.iter().filter_map(|mount| mount["destination"].as_str());
-    let taken = destinations.map(|path| resolve(root, path)).collect::<Result<Vec<_>>>()?;
-    let wanted = volumes.paths.iter().map(|path| resolve(root, path)).collect::<Result<BTreeSet<_>>>()?;
+    }
+    let taken = mounts.iter().map(|mount| resolve(root, mount.destination())).collect::<Result<Vec<_>>>()?;
+    let wanted =
+        volumes.paths.iter().map(|path| resolve(root, path.as_ref())).collect::<Result<BTreeSet<_>>>()?;
     let is_free = |path: &PathBuf| {
         let is_directory = fs::symlink_metadata(root.join(path))
             .map_or_else(|error| error.kind() == io::ErrorKind::NotFound, |found| found.is_dir());
@@ -52,19 +58,14 @@ pub fn add(volumes: &AnonymousVolumes, root: &Path, label: Option<&str>, documen
         let destination = Path::new("/").join(path);
         created.map_err(Error::file("copying the image's volume", &destination))?;
         label.map_or(Ok(()), |label| relabel(&place, label))?;
-        let (destination, place) = (destination.to_string_lossy(), place.to_string_lossy());
-        let options = ["rbind", "rprivate", "rw"];
-        mounts.insert(
-            number,
-            json!({"destination": destination, "type": "bind", "source": place, "options": options}),
-        );
+        mounts.insert(number, bind(&*destination.to_string_lossy(), place, &["rbind", "rprivate", "rw"]));
     }
     Ok(())
 }
 
 /// Resolves symlinks in `path` as if chrooted to `root`, and returns the result relative to `root`. The path
 /// need not exist.
-pub fn resolve(root: &Path, path: &str) -> Result<PathBuf> {
+pub fn resolve(root: &Path, path: &Path) -> Result<PathBuf> {
     let (mut resolved, mut rest, mut links) = (PathBuf::new(), PathBuf::from(path), 0);
     loop {
         let mut parts = rest.components();
@@ -168,12 +169,10 @@ mod tests {
         }
         let paths = paths.iter().map(ToString::to_string).collect();
         let volumes = AnonymousVolumes { paths, directory: directory.join("volumes"), bytes_max };
-        let mut document = json!({"mounts": [{"destination": "/dev"}, {"destination": "/var/run/own"}]});
-        add(&volumes, &root, None, &mut document)?;
-        let added = document["mounts"].as_array().unwrap().iter();
-        Ok(added
-            .filter_map(|it| Some((it["destination"].as_str()?.into(), it["source"].as_str()?.into())))
-            .collect())
+        let mut all = vec![bind("/dev", "/host", &[]), bind("/var/run/own", "/host", &[])];
+        add(&volumes, &root, None, &mut all)?;
+        let added = all[..all.len() - 2].iter();
+        Ok(added.map(|it| (it.destination().display().to_string(), it.source().clone().unwrap())).collect())
     }
 
     #[test]

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use libcontainer::container::Container as Library;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::error::LibcontainerError;
+use libcontainer::oci_spec::runtime::{Mount, Spec};
 use libcontainer::syscall::syscall::SyscallType;
 use nix::errno::Errno;
 use nix::libc;
@@ -28,6 +29,7 @@ use super::{Shim, anonymous_volumes, mount_error, procfs};
 use crate::error::{Error, Result, chain};
 use crate::limits::{ATTACH_QUEUE_FRAMES_MAX, KILL_TIMEOUT, OUTPUT_DRAIN_TIMEOUT};
 use crate::seccomp::Filter;
+use crate::spec::mounts::as_bind;
 use crate::sys::{files, mounts, now_ns};
 
 /// The read buffer size, which matches the default pipe capacity.
@@ -239,12 +241,14 @@ impl Shim {
         let (filter, Plan { first, mut document, outcome, has_successor, may_trace }) = (plan.filter(), plan);
         self.has_tracer.set(self.has_tracer.get() || may_trace);
         let outcome = Stream::new(outcome)?;
-        procfs::check_mounts(&params.overlay.target, &document)?;
-        let guard = RootGuard::add(&params.overlay.target, &mut document)?;
+        let spec_mounts = document.mounts_mut().get_or_insert_default();
+        procfs::check_mounts(&params.overlay.target, spec_mounts)?;
+        let guard = RootGuard::add(&params.overlay.target, spec_mounts)?;
         let bundle = params.bundle.join("library");
         files::create_private_dir(&bundle)?;
         files::write_json(&bundle.join("config.json"), &document)?;
-        self.cgroups.create_with_devices(&params.cgroup, &document["linux"]["resources"]["devices"])?;
+        let resources = document.linux().as_ref().and_then(|linux| linux.resources().clone());
+        self.cgroups.create_with_devices(&params.cgroup, &resources.unwrap_or_default())?;
         if users.is_some() {
             // Create the cgroup before switching to the IDs of the pod's root user. Otherwise that user would
             // own the cgroup, and the container could change its own limits.
@@ -296,10 +300,11 @@ impl Shim {
     }
 
     fn plan(&self, params: &Create) -> Result<Plan> {
-        let mut document = files::read_json(&params.bundle.join("config.json"))?;
+        let mut document: Spec = files::read_json(&params.bundle.join("config.json"))?;
         let (root, label) = (&params.overlay.target, params.overlay.label.as_deref());
-        resolve_parent_components(root, &mut document)?;
-        anonymous_volumes::add(&params.anonymous_volumes, root, label, &mut document)?;
+        let spec_mounts = document.mounts_mut().get_or_insert_default();
+        resolve_parent_components(root, spec_mounts)?;
+        anonymous_volumes::add(&params.anonymous_volumes, root, label, spec_mounts)?;
         Plan::of(document, self.config.users.as_ref(), |namespace| {
             let pod = self.pause_pid.map(|pid| PathBuf::from(format!("/proc/{pid}/ns/pid")));
             if pod.as_deref() == Some(namespace) {
@@ -487,12 +492,11 @@ fn refuse_linked_devices(root: &Path) -> Result<()> {
 }
 
 /// Resolves the mount paths that contain `..`, which libcontainer cannot follow out of a missing directory.
-fn resolve_parent_components(root: &Path, document: &mut serde_json::Value) -> Result<()> {
-    for mount in document["mounts"].as_array_mut().into_iter().flatten() {
-        let destination = mount["destination"].as_str().unwrap_or_default();
-        if destination.split('/').any(|part| part == "..") {
-            let resolved = Path::new("/").join(anonymous_volumes::resolve(root, destination)?);
-            mount["destination"] = resolved.to_string_lossy().into_owned().into();
+fn resolve_parent_components(root: &Path, mounts: &mut [Mount]) -> Result<()> {
+    for mount in mounts {
+        if mount.destination().iter().any(|part| part == "..") {
+            let resolved = Path::new("/").join(anonymous_volumes::resolve(root, mount.destination())?);
+            mount.set_destination(resolved.to_string_lossy().into_owned().into());
         }
     }
     Ok(())
@@ -500,15 +504,14 @@ fn resolve_parent_components(root: &Path, document: &mut serde_json::Value) -> R
 
 /// Creates the targets of mount points that are dangling symlinks in the image, which libcontainer cannot do.
 /// If this fails, the mount reports the error.
-fn create_link_targets(root: &Path, document: &serde_json::Value) {
+fn create_link_targets(root: &Path, document: &Spec) {
     use rustix::fs::{Mode, OFlags, ResolveFlags};
-    for mount in document["mounts"].as_array().into_iter().flatten().filter(|mount| mount["type"] == "bind") {
-        let destination = mount["destination"].as_str().unwrap_or_default();
+    for (destination, source) in document.mounts().iter().flatten().filter_map(as_bind) {
         let Ok(target) = anonymous_volumes::resolve(root, destination) else { continue };
-        if Path::new("/").join(&target) == Path::new(destination) {
+        if Path::new("/").join(&target) == destination {
             continue;
         }
-        if mount["source"].as_str().is_some_and(|source| Path::new(source).is_dir()) {
+        if source.is_dir() {
             create_directory(root, &target.to_string_lossy());
         } else if let (Some(parent), Ok(opened)) = (target.parent(), fs::File::open(root)) {
             create_directory(root, &parent.to_string_lossy());

@@ -30,6 +30,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use libcontainer::oci_spec::runtime as oci;
 use nix::sys::signal::{SigHandler, Signal, signal};
 use nix::unistd::{ForkResult, dup2_stderr, dup2_stdin, dup2_stdout, fork};
 use rustix::thread::ThreadNameSpaceType;
@@ -55,7 +56,7 @@ pub struct Entry {
     /// The socket to which the terminal is sent, if one is requested.
     pub terminal: Option<PathBuf>,
     /// The command and user, as the `process` section of an OCI spec.
-    pub process: serde_json::Value,
+    pub process: Box<oci::Process>,
     /// The seccomp filter, or `None` for unconfined.
     pub filter: Option<Filter>,
     /// The pod's user namespace, if it has one.
@@ -216,7 +217,7 @@ fn enter(entry: Entry, container: File) -> Result<u32> {
     // Set the OOM score before the command starts, or the command's first children would inherit the
     // shim's OOM protection.
     adjust_oom_score(std::process::id().cast_signed(), entry.oom_score_adj);
-    let process: Process = api::json::from_value(entry.process).map_err(Error::parse("process document"))?;
+    let process = Process(*entry.process);
     process.transition()?.map_or(Ok(()), |transition| transition.request())?;
     // Open host files now, because they are unreachable from the container's mount namespace.
     let terminal = entry.terminal.as_deref().map(connect).transpose()?;

@@ -26,12 +26,11 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use libcontainer::oci_spec::runtime::Spec;
+use libcontainer::oci_spec::runtime::{self as oci, LinuxNamespaceType, Spec, User};
 use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
 use nix::libc;
 use nix::sys::signal::{SigHandler, Signal, signal};
 use rustix::thread::LinkNameSpaceType;
-use serde_json::{Value, json};
 
 use super::container::create_directory;
 use super::io::pipe;
@@ -41,7 +40,8 @@ use super::process::{Process, close_all_but};
 use super::start_outcome::StartOutcome;
 use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
-use crate::seccomp::{Filter, Profile};
+use crate::seccomp::Filter;
+use crate::spec::mounts::bind;
 use crate::sys::namespaces::Users;
 
 /// The exit code of a container whose command cannot be executed, as in other runtimes.
@@ -67,7 +67,7 @@ pub struct Plan {
     /// The executor for libcontainer.
     pub first: InitExecutor,
     /// The OCI spec for libcontainer.
-    pub document: Value,
+    pub document: Spec,
     /// The pipe from which to read the [`StartOutcome`].
     pub outcome: OwnedFd,
     /// Whether the command will run in a child of libcontainer's init process.
@@ -80,26 +80,34 @@ impl Plan {
     /// Builds the plan for an OCI spec. `proc_of` takes the path of a PID namespace, mounts its `/proc`, and
     /// returns the mount point.
     pub fn of(
-        mut document: Value,
+        mut document: Spec,
         users: Option<&Users>,
         proc_of: impl FnOnce(&Path) -> Result<PathBuf>,
     ) -> Result<Self> {
-        let process: Process =
-            api::json::from_value(document["process"].clone()).map_err(Error::parse("process document"))?;
+        let incomplete = || Error::Invalid("the OCI spec has no process or no Linux section".into());
+        let process = document.process_mut().as_mut().ok_or_else(incomplete)?;
+        let process = Process(unrestrict(process));
         let transition = process.transition()?.map(Rc::new);
-        let filter = filter_of(&document)?;
-        let has_terminal = document["process"]["terminal"].as_bool().unwrap_or(false);
+        let has_terminal = process.0.terminal() == Some(true);
+        let linux = document.linux_mut().as_mut().ok_or_else(incomplete)?;
+        let filter = linux.seccomp_mut().take().as_ref().map(Filter::of).transpose()?;
+        let namespaces = linux.namespaces_mut().get_or_insert_default();
+        let joined = namespaces
+            .extract_if(.., |namespace| {
+                namespace.typ() == LinuxNamespaceType::Pid && namespace.path().is_some()
+            })
+            .find_map(|namespace| namespace.path().clone());
         let overmounts = Rc::new(Overmounts::take_from(&mut document)?);
         let users = users.map(|users| UserNamespaceHandle::open(users, true)).transpose()?.map(Rc::new);
-        let joined = joined_namespace(&document);
-        let (joining, procfs) = match &joined {
-            None => (None, None),
-            Some(path) => {
-                let procfs = proc_of(path)?;
-                let namespace = File::open(path).map_err(Error::file("opening", path))?.into();
-                (Some(Rc::new(namespace)), Some(procfs))
+        let mut joining = None;
+        if let Some(path) = &joined {
+            let procfs = proc_of(path)?;
+            joining = Some(Rc::new(File::open(path).map_err(Error::file("opening", path))?.into()));
+            let mounts = document.mounts_mut().iter_mut().flatten();
+            for mount in mounts.filter(|mount| mount.typ().as_deref() == Some("proc")) {
+                *mount = bind(mount.destination(), &procfs, &["rbind", "nosuid", "noexec", "nodev"]);
             }
-        };
+        }
         let (read, write) = pipe()?;
         Ok(Self {
             may_trace: process.may_trace(),
@@ -113,7 +121,7 @@ impl Plan {
                 joining,
                 outcome: Rc::new(write),
             },
-            document: adapt_for_libcontainer(document, procfs.as_deref()),
+            document,
             outcome: read,
             has_successor: joined.is_some(),
         })
@@ -125,55 +133,20 @@ impl Plan {
     }
 }
 
-fn filter_of(document: &Value) -> Result<Option<Filter>> {
-    let Some(profile) = document["linux"].get("seccomp").filter(|profile| !profile.is_null()) else {
-        return Ok(None);
-    };
-    let profile: Profile = api::json::from_value(profile.clone()).map_err(Error::parse("seccomp profile"))?;
-    Filter::of(&profile).map(Some)
-}
-
-fn joined_namespace(document: &Value) -> Option<PathBuf> {
-    let namespaces = document["linux"]["namespaces"].as_array()?;
-    let of_processes = namespaces.iter().find(|namespace| namespace["type"] == "pid")?;
-    of_processes["path"].as_str().map(PathBuf::from)
-}
-
-/// Rewrites an OCI spec to run as unrestricted root. If `procfs` is set, also removes the PID namespace and
-/// bind-mounts `/proc` from there.
-fn adapt_for_libcontainer(mut document: Value, procfs: Option<&Path>) -> Value {
-    if let Some(process) = document["process"].as_object_mut() {
-        for ours in ["capabilities", "noNewPrivileges", "apparmorProfile", "selinuxLabel"] {
-            process.remove(ours);
-        }
-        // Use `/` here. Otherwise libcontainer would enter the untrusted working directory with full
-        // privileges while host files are open.
-        process.insert("cwd".into(), json!("/"));
-        // libcontainer panics on a variable that it cannot set, so leave those to the executor, which reports
-        // them. Without `HOME`, libcontainer would read the image's user database with full privileges.
-        let variables = process.get("env").and_then(Value::as_array).into_iter().flatten();
-        let is_valid = |text: &&str| text.find('=').is_some_and(|at| at > 0) && !text.contains('\0');
-        let valid = variables.filter_map(Value::as_str).filter(is_valid);
-        let variables = json!(Vec::from_iter(["HOME=/"].into_iter().chain(valid)));
-        process.insert("env".into(), variables);
-        process.insert("user".into(), json!({"uid": 0, "gid": 0}));
-    }
-    if let Some(linux) = document["linux"].as_object_mut() {
-        linux.remove("seccomp");
-    }
-    let Some(procfs) = procfs else { return document };
-    if let Some(namespaces) = document["linux"]["namespaces"].as_array_mut() {
-        namespaces.retain(|namespace| namespace["type"] != "pid");
-    }
-    for mount in document["mounts"].as_array_mut().into_iter().flatten() {
-        if mount["type"] == "proc" {
-            *mount = json!({
-                "destination": mount["destination"], "type": "bind", "source": procfs,
-                "options": ["rbind", "nosuid", "noexec", "nodev"],
-            });
-        }
-    }
-    document
+/// Rewrites a process spec to run as unrestricted root, and returns the original.
+fn unrestrict(process: &mut oci::Process) -> oci::Process {
+    let original = process.clone();
+    process.set_user(User::default()).set_capabilities(None).set_no_new_privileges(None);
+    process.set_apparmor_profile(None).set_selinux_label(None);
+    // Use `/` here. Otherwise libcontainer would enter the untrusted working directory with full privileges
+    // while host files are open.
+    process.set_cwd("/".into());
+    // libcontainer panics on a variable that it cannot set, so leave those to the executor, which reports
+    // them. Without `HOME`, libcontainer would read the image's user database with full privileges.
+    let variables = process.env_mut().get_or_insert_default();
+    variables.retain(|text| text.find('=').is_some_and(|at| at > 0) && !text.contains('\0'));
+    variables.insert(0, "HOME=/".into());
+    original
 }
 
 impl Executor for InitExecutor {
@@ -199,10 +172,12 @@ impl Executor for InitExecutor {
     /// Finishes the mounts. libcontainer calls this inside the new root before reporting the container as
     /// created, so incomplete mounts are never visible.
     fn validate(&self, _: &Spec) -> std::result::Result<(), ExecutorValidationError> {
-        self.overmounts.apply().map_err(|error| ExecutorValidationError::ArgValidationError(error.chain()))?;
+        self.overmounts
+            .apply()
+            .map_err(|error| ExecutorValidationError::ArgValidationError(error.chain()))?;
         // Create the working directory again, because a volume may hide the one that the shim created in the
         // image.
-        create_directory(Path::new("/"), &self.process.cwd.to_string_lossy());
+        create_directory(Path::new("/"), &self.process.0.cwd().to_string_lossy());
         Ok(())
     }
 }
@@ -251,23 +226,26 @@ fn detach_terminal() -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, json};
+
     use super::*;
 
-    fn document(pid: Value) -> Value {
-        json!({
+    fn document(pid: Value) -> Spec {
+        let document = json!({
             "process": {"args": ["sleep", "1"], "cwd": "/", "user": {"uid": 7, "gid": 8, "additionalGids": [9]},
                 "capabilities": {"bounding": []}, "noNewPrivileges": true, "terminal": false, "apparmorProfile": "web"},
             "mounts": [{"destination": "/proc", "type": "proc", "source": "proc", "options": ["nosuid"]},
                 {"destination": "/sys", "type": "sysfs", "source": "sysfs", "options": ["ro"]}],
             "linux": {"namespaces": [{"type": "mount"}, pid],
                 "seccomp": {"defaultAction": "SCMP_ACT_ALLOW", "syscalls": []}},
-        })
+        });
+        serde_json::from_value(document).unwrap()
     }
 
     #[test]
     fn the_libcontainer_spec_omits_privileges_and_seccomp() {
         let plan = Plan::of(document(json!({"type": "pid"})), None, |_| panic!("it has its own")).unwrap();
-        let rewritten = &plan.document;
+        let rewritten = json!(plan.document);
         assert_eq!(
             rewritten["process"],
             json!({"args": ["sleep", "1"], "cwd": "/", "env": ["HOME=/"], "user": {"uid": 0, "gid": 0},
@@ -286,8 +264,9 @@ mod tests {
             Ok("/pods/x/proc".into())
         });
         let plan = plan.unwrap();
-        assert_eq!(plan.document["linux"]["namespaces"], json!([{"type": "mount"}]));
-        let mounts = &plan.document["mounts"];
+        let rewritten = json!(plan.document);
+        assert_eq!(rewritten["linux"]["namespaces"], json!([{"type": "mount"}]));
+        let mounts = &rewritten["mounts"];
         assert_eq!((&mounts[0]["type"], &mounts[0]["source"]), (&json!("bind"), &json!("/pods/x/proc")));
         assert_eq!(mounts[1]["type"], "sysfs");
         assert!(plan.has_successor && plan.first.joining.is_some());

@@ -5,44 +5,37 @@ use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
+use libcontainer::oci_spec::runtime::Process;
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
-use serde::Deserialize;
 
 use crate::error::{Error, Result};
-
-/// The security labels in an OCI process spec.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Labels {
-    apparmor_profile: Option<String>,
-    selinux_label: Option<String>,
-}
 
 /// A pending label change, with the `/proc` handle needed to apply it.
 #[derive(Debug)]
 pub struct Transition {
-    labels: Labels,
+    apparmor_profile: Option<String>,
+    selinux_label: Option<String>,
     /// The host's `/proc`. The container's is untrusted, because its image and volumes control it.
     procfs: OwnedFd,
 }
 
-impl Labels {
+impl Transition {
     /// Opens the host's `/proc` while it is still mounted at `procfs`. Returns `None` if no label is
     /// requested.
-    pub fn open(&self, procfs: &Path) -> Result<Option<Transition>> {
-        if self.apparmor_profile.is_none() && self.selinux_label.is_none() {
+    pub fn open(process: &Process, procfs: &Path) -> Result<Option<Self>> {
+        let (apparmor_profile, selinux_label) =
+            (process.apparmor_profile().clone(), process.selinux_label().clone());
+        if apparmor_profile.is_none() && selinux_label.is_none() {
             return Ok(None);
         }
         let procfs = File::open(procfs).map_err(Error::file("opening", procfs))?.into();
-        Ok(Some(Transition { labels: self.clone(), procfs }))
+        Ok(Some(Self { apparmor_profile, selinux_label, procfs }))
     }
-}
 
-impl Transition {
     /// Sets the labels for the next exec. On failure, the command must not be run.
     pub fn request(&self) -> Result<()> {
-        if let Some(profile) = &self.labels.apparmor_profile {
+        if let Some(profile) = &self.apparmor_profile {
             let text = format!("exec {profile}");
             let written = match self.write("apparmor/exec", &text) {
                 // Kernels before 5.8 have one file for all security modules.
@@ -51,7 +44,7 @@ impl Transition {
             };
             written.map_err(|error| refused("AppArmor profile", profile, error))?;
         }
-        if let Some(label) = &self.labels.selinux_label {
+        if let Some(label) = &self.selinux_label {
             // The command's new keyring needs the same label.
             for attribute in ["keycreate", "exec"] {
                 self.write(attribute, label).map_err(|error| refused("SELinux label", label, error))?;
@@ -81,13 +74,14 @@ mod tests {
 
     /// Applies a process's labels to a fake `/proc` that has only these attribute files, and returns their
     /// contents.
-    fn written(process: Value, attributes: &[&str]) -> Result<Vec<String>> {
+    fn written(mut process: Value, attributes: &[&str]) -> Result<Vec<String>> {
         let procfs = tempfile::tempdir().unwrap();
         let path = |attribute: &str| procfs.path().join("thread-self/attr").join(attribute);
         fs::create_dir_all(path("apparmor")).unwrap();
         attributes.iter().for_each(|attribute| fs::write(path(attribute), "").unwrap());
-        let labels: Labels = serde_json::from_value(process).unwrap();
-        labels.open(procfs.path())?.as_ref().map_or(Ok(()), Transition::request)?;
+        (process["cwd"], process["user"]) = (json!("/"), json!({}));
+        let process = serde_json::from_value(process).unwrap();
+        Transition::open(&process, procfs.path())?.as_ref().map_or(Ok(()), Transition::request)?;
         Ok(attributes.iter().map(|attribute| fs::read_to_string(path(attribute)).unwrap()).collect())
     }
 

@@ -11,11 +11,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use libcontainer::oci_spec::runtime::{LinuxDevice, Mount, Spec};
 use libcontainer::rootfs::utils::default_devices;
 use rustix::mount::MountPropagationFlags;
-use serde_json::{Value, json};
 
 use crate::error::{Error, Result};
+use crate::spec::mounts::{self, as_bind, bind};
 use crate::sys::detached_mounts::Copy;
 
 /// The OCI propagation options and their mount flags.
@@ -32,44 +33,39 @@ pub struct Overmounts(Vec<(PathBuf, Option<Copy>)>);
 impl Overmounts {
     /// Extracts the mounts that libcontainer cannot create from an OCI spec. Leaves placeholders, so that
     /// libcontainer still creates the mount points.
-    pub fn take_from(document: &mut Value) -> Result<Self> {
-        let mut all = Vec::new();
-        for mount in document["mounts"].as_array_mut().into_iter().flatten() {
-            let (Some(destination), Some(source)) = (mount["destination"].as_str(), mount["source"].as_str())
-            else {
+    pub fn take_from(document: &mut Spec) -> Result<Self> {
+        let (mut all, mut kept) = (Vec::new(), Vec::new());
+        for mount in document.mounts_mut().take().unwrap_or_default() {
+            let Some((destination, source)) = as_bind(&mount) else {
+                kept.push(mount);
                 continue;
             };
-            let (destination, source) = (PathBuf::from(destination), PathBuf::from(source));
-            if mount["type"] != "bind" {
-                continue;
-            }
-            let has = |name| mount["options"].as_array().into_iter().flatten().any(|option| option == name);
-            let (_, how) = PROPAGATION.into_iter().find(|(name, _)| has(*name)).unwrap_or(PROPAGATION[0]);
-            let placeholder = if destination == Path::new("/dev") {
-                json!({"destination": "/dev", "type": "tmpfs", "source": "tmpfs", "options": ["nosuid", "mode=755"]})
-            } else if default_devices().iter().any(|device| *device.path() == destination) {
+            let has = |name: &str| mount.options().iter().flatten().any(|option| option == name);
+            let (_, how) = PROPAGATION.into_iter().find(|(name, _)| has(name)).unwrap_or(PROPAGATION[0]);
+            if destination == Path::new("/dev") {
+                kept.push(mounts::mount("/dev", "tmpfs", "tmpfs", &["nosuid", "mode=755"]));
+            } else if default_devices().iter().any(|device| device.path() == destination) {
                 // No placeholder is needed: the device node that libcontainer creates serves as the mount
                 // point.
-                Value::Null
             } else if how == MountPropagationFlags::SHARED {
-                json!({"destination": destination, "type": "bind", "source": source, "options": ["bind", "rprivate"]})
+                kept.push(bind(destination, source, &["bind", "rprivate"]));
             } else {
-                all.push((destination, None));
+                all.push((destination.into(), None));
+                kept.push(mount);
                 continue;
-            };
-            let copy = Copy::of_all(&source)?.with_propagation(how)?;
+            }
+            let copy = Copy::of_all(source)?.with_propagation(how)?;
             let copy = match (has("rro"), has("ro")) {
                 (true, _) => copy.all_read_only()?,
                 (false, true) => copy.read_only()?,
                 (false, false) => copy,
             };
-            all.push((destination, Some(copy)));
-            *mount = placeholder;
+            all.push((destination.into(), Some(copy)));
         }
-        if let Some(mounts) = document["mounts"].as_array_mut() {
-            mounts.retain(|mount| !mount.is_null());
+        if let Some(devices) = document.linux_mut().as_mut().and_then(|linux| linux.devices_mut().as_mut()) {
+            devices.retain(|device| !is_mounted(device, &kept));
         }
-        skip_mounted_devices(document);
+        document.set_mounts(Some(kept));
         Ok(Self(all))
     }
 
@@ -100,25 +96,14 @@ impl Overmounts {
     }
 }
 
-/// Removes the devices that a volume already provides. runc skips them, but libcontainer would fail to create
-/// them.
-fn skip_mounted_devices(document: &mut Value) {
-    let path = |value: &Value| value.as_str().map(PathBuf::from);
-    let binds = document["mounts"].as_array().into_iter().flatten().filter(|mount| mount["type"] == "bind");
-    let mut volumes: Vec<_> =
-        binds.filter_map(|mount| path(&mount["destination"]).zip(path(&mount["source"]))).collect();
-    volumes.retain(|(destination, _)| destination.starts_with("/dev"));
-    let is_mounted = |device: PathBuf| {
-        volumes.iter().any(|(destination, source)| {
-            device == *destination
-                || device
-                    .strip_prefix(destination)
-                    .is_ok_and(|rest| source.join(rest).symlink_metadata().is_ok())
-        })
-    };
-    if let Some(devices) = document.pointer_mut("/linux/devices").and_then(Value::as_array_mut) {
-        devices.retain(|device| !path(&device["path"]).is_some_and(is_mounted));
-    }
+/// Whether a volume already provides a device. runc skips such a device, but libcontainer would fail to create
+/// it.
+fn is_mounted(device: &LinuxDevice, mounts: &[Mount]) -> bool {
+    let mut volumes = mounts.iter().filter_map(as_bind).filter(|(path, _)| path.starts_with("/dev"));
+    volumes.any(|(path, source)| {
+        device.path() == path
+            || device.path().strip_prefix(path).is_ok_and(|rest| source.join(rest).symlink_metadata().is_ok())
+    })
 }
 
 fn create_mount_point(place: &Path, is_directory: bool) -> std::io::Result<()> {

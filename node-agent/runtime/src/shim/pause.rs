@@ -27,7 +27,8 @@ use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
 use super::process::{close_all_but, drop_all_privileges};
 use crate::error::{Error, Result};
-use crate::seccomp::{Filter, Profile};
+use crate::seccomp::Filter;
+use crate::seccomp::profile::{Action, deny_except, rule};
 use crate::sys::{self, ONE_THREAD, mounts};
 
 /// Starts a pause process in a new PID namespace and returns its host PID. `command` is the shim command. The
@@ -152,16 +153,8 @@ fn ignore_children() -> Result<()> {
 /// Returns a seccomp filter that allows only the remaining setup and waiting, so a container gains nothing by
 /// taking over this process.
 fn seccomp_filter() -> Result<Filter> {
-    let profile = serde_json::json!({
-        "defaultAction": "SCMP_ACT_ERRNO",
-        "syscalls": [{
-            "names": ["pause", "ppoll", "restart_syscall", "execve", "write", "exit_group"],
-            "action": "SCMP_ACT_ALLOW",
-        }],
-    });
-    let profile: Profile =
-        api::json::from_value(profile).map_err(Error::parse("filter of the pause process"))?;
-    Filter::of(&profile)
+    let allowed = ["pause", "ppoll", "restart_syscall", "execve", "write", "exit_group"];
+    Filter::of(&deny_except(vec![rule(&allowed, Action::ScmpActAllow)]))
 }
 
 /// Machine code that waits forever.

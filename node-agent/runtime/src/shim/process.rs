@@ -4,90 +4,52 @@
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
+use libcontainer::oci_spec::runtime::{self as oci, LinuxCapabilities, User};
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::signal::SigSet;
 use nix::unistd::{getgroups, getresgid, getresuid};
 use rustix::process::{Gid, Uid};
 use rustix::thread::{CapabilitySet, CapabilitySets};
-use serde::Deserialize;
 
-use super::labels::{Labels, Transition};
+use super::labels::Transition;
 use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
 use crate::seccomp::Filter;
 use crate::spec::capabilities;
 
-/// The fields of an OCI process spec that the shim applies.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Process {
-    args: Vec<String>,
-    #[serde(default)]
-    env: Vec<String>,
-    /// The working directory.
-    pub cwd: PathBuf,
-    user: User,
-    #[serde(default)]
-    capabilities: Capabilities,
-    #[serde(default)]
-    no_new_privileges: bool,
-    #[serde(flatten)]
-    labels: Labels,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct User {
-    uid: u32,
-    gid: u32,
-    #[serde(default)]
-    additional_gids: Vec<u32>,
-    umask: Option<u32>,
-}
-
-impl User {
-    /// Verifies this thread's user and group IDs, because an ID change can succeed without taking effect.
-    fn verify(&self) -> Result<()> {
-        let failed = || Error::system("verifying the container's user");
-        let (uids, gids) = (getresuid().map_err(failed())?, getresgid().map_err(failed())?);
-        let groups: BTreeSet<u32> = getgroups().map_err(failed())?.iter().map(|gid| gid.as_raw()).collect();
-        if [uids.real, uids.effective, uids.saved].iter().all(|uid| uid.as_raw() == self.uid)
-            && [gids.real, gids.effective, gids.saved].iter().all(|gid| gid.as_raw() == self.gid)
-            && groups == self.additional_gids.iter().copied().collect::<BTreeSet<u32>>()
-        {
-            return Ok(());
-        }
-        Err(Error::State(format!("the process did not become user {} with group {}", self.uid, self.gid)))
-    }
-}
-
-/// Capability sets, as names such as `CAP_CHOWN`.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-struct Capabilities {
-    bounding: Vec<String>,
-    effective: Vec<String>,
-    inheritable: Vec<String>,
-    permitted: Vec<String>,
-    ambient: Vec<String>,
-}
+/// An OCI process spec that the shim applies.
+#[derive(Clone, Debug)]
+pub struct Process(pub oci::Process);
 
 impl Process {
     /// Prepares the AppArmor and SELinux transition, if any. The host's `/proc` must still be mounted.
     pub fn transition(&self) -> Result<Option<Transition>> {
-        self.labels.open(Path::new("/proc"))
+        Transition::open(&self.0, Path::new("/proc"))
     }
 
     /// Whether the process has or can gain `CAP_SYS_PTRACE`, with which it can read the memory of a
     /// non-dumpable process.
     pub fn may_trace(&self) -> bool {
-        let Capabilities { bounding, effective, inheritable, permitted, ambient } = &self.capabilities;
-        let sets = [bounding, effective, inheritable, permitted, ambient];
-        sets.into_iter().any(|names| capability_set(names).contains(CapabilitySet::SYS_PTRACE))
+        let (bounding, sets, ambient) = self.capabilities();
+        (bounding | sets.effective | sets.permitted | sets.inheritable | ambient)
+            .contains(CapabilitySet::SYS_PTRACE)
+    }
+
+    /// Returns the bounding set, the sets for `capset(2)`, and the ambient set. A missing set is empty.
+    fn capabilities(&self) -> (CapabilitySet, CapabilitySets, CapabilitySet) {
+        let set = |of: fn(&LinuxCapabilities) -> &Option<oci::Capabilities>| {
+            self.0.capabilities().as_ref().map(of).map_or(CapabilitySet::empty(), capabilities::from_oci)
+        };
+        let sets = CapabilitySets {
+            effective: set(LinuxCapabilities::effective),
+            permitted: set(LinuxCapabilities::permitted),
+            inheritable: set(LinuxCapabilities::inheritable),
+        };
+        (set(LinuxCapabilities::bounding), sets, set(LinuxCapabilities::ambient))
     }
 
     /// Drops this process's privileges to those of the container. `users` is the pod's user namespace, if it
@@ -104,50 +66,47 @@ impl Process {
         fn failed(error: rustix::io::Errno) -> Error {
             Error::system("switching to the container's user")(error)
         }
-        let Self { user, capabilities: given, .. } = self;
+        let (user, no_new_privileges) = (self.0.user(), self.0.no_new_privileges() == Some(true));
+        let (bounding, sets, ambient) = self.capabilities();
         make_non_dumpable()?;
         new_session_keyring()?;
         reset_signals()?;
-        let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
+        let (uid, gid) = (Uid::from_raw(user.uid()), Gid::from_raw(user.gid()));
         let (stdin, stdout, stderr) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
         for stream in [stdin.as_fd(), stdout.as_fd(), stderr.as_fd()] {
             own(stream, self.user_on_host(users));
         }
         users.map_or(Ok(()), UserNamespaceHandle::enter)?;
-        bound_capabilities(capability_set(&given.bounding))?;
-        rustix::process::umask(rustix::fs::Mode::from_raw_mode(user.umask.unwrap_or(0o022)));
+        bound_capabilities(bounding)?;
+        rustix::process::umask(rustix::fs::Mode::from_raw_mode(user.umask().unwrap_or(0o022)));
         // Try to enter the working directory as root first, and as the container's user if that fails. Root
         // can enter directories that the user cannot, but on some network file systems only the user has
         // access.
-        let entered = enter_directory(&self.cwd);
-        let groups: Vec<Gid> = user.additional_gids.iter().map(|gid| Gid::from_raw(*gid)).collect();
+        let entered = enter_directory(self.0.cwd());
+        let groups: Vec<Gid> =
+            user.additional_gids().iter().flatten().map(|gid| Gid::from_raw(*gid)).collect();
         rustix::thread::set_thread_groups(&groups).map_err(failed)?;
         rustix::thread::set_keep_capabilities(true).map_err(failed)?;
         rustix::thread::set_thread_res_gid(gid, gid, gid).map_err(failed)?;
         rustix::thread::set_thread_res_uid(uid, uid, uid).map_err(failed)?;
         rustix::thread::set_keep_capabilities(false).map_err(failed)?;
-        user.verify()?;
+        verify(user)?;
         // Changing IDs resets the flag to the host's `fs.suid_dumpable`.
         make_non_dumpable()?;
-        if let Some(filter) = filter.filter(|_| !self.no_new_privileges) {
+        if let Some(filter) = filter.filter(|_| !no_new_privileges) {
             let kept = rustix::thread::capabilities(None).map_err(failed)?;
             let raised = CapabilitySets { effective: kept.permitted, ..kept };
             rustix::thread::set_capabilities(None, raised).map_err(failed)?;
             filter.install()?;
         }
-        let sets = CapabilitySets {
-            effective: capability_set(&given.effective),
-            permitted: capability_set(&given.permitted),
-            inheritable: capability_set(&given.inheritable),
-        };
         rustix::thread::set_capabilities(None, sets).map_err(failed)?;
-        for capability in capability_set(&given.ambient).iter() {
+        for capability in ambient.iter() {
             rustix::thread::configure_capability_in_ambient_set(capability, true).map_err(failed)?;
         }
         if entered.is_err() {
-            enter_directory(&self.cwd)?;
+            enter_directory(self.0.cwd())?;
         }
-        if self.no_new_privileges {
+        if no_new_privileges {
             rustix::thread::set_no_new_privs(true).map_err(failed)?;
             filter.map_or(Ok(()), Filter::install)?;
         }
@@ -156,17 +115,18 @@ impl Process {
 
     /// Returns the process's UID as seen from the host.
     pub fn user_on_host(&self, users: Option<&UserNamespaceHandle>) -> Uid {
-        let uid = Uid::from_raw(self.user.uid);
+        let uid = Uid::from_raw(self.0.user().uid());
         users.map_or(uid, |users| users.on_host(uid))
     }
 
     /// Builds the command with its arguments and environment. No variables are inherited.
     pub fn command(&self) -> Result<Command> {
+        let line = self.0.args().as_deref().unwrap_or_default();
         let (program, arguments) =
-            self.args.split_first().ok_or_else(|| Error::Invalid("exec needs a command".into()))?;
+            line.split_first().ok_or_else(|| Error::Invalid("exec needs a command".into()))?;
         let mut command = Command::new(program);
         command.args(arguments).env_clear();
-        for (name, value) in self.env.iter().filter_map(|variable| variable.split_once('=')) {
+        for (name, value) in self.0.env().iter().flatten().filter_map(|variable| variable.split_once('=')) {
             // The errors omit the value, which may come from a Secret.
             if name.is_empty() {
                 return Err(Error::Shim("invalid environment variable: name cannot be empty".into()));
@@ -200,7 +160,7 @@ impl Process {
 
     /// Formats an exec failure with the same wording as other runtimes.
     pub fn not_started(&self, error: &std::io::Error) -> Error {
-        let program = self.args.first().map_or("", String::as_str);
+        let program = self.0.args().iter().flatten().next().map_or("", String::as_str);
         Error::Shim(match error.kind() {
             std::io::ErrorKind::NotFound if !program.contains('/') => {
                 format!("exec: {program:?}: executable file not found in $PATH")
@@ -208,6 +168,20 @@ impl Process {
             _ => format!("exec: {program:?}: {error}"),
         })
     }
+}
+
+/// Verifies this thread's user and group IDs, because an ID change can succeed without taking effect.
+fn verify(user: &User) -> Result<()> {
+    let failed = || Error::system("verifying the container's user");
+    let (uids, gids) = (getresuid().map_err(failed())?, getresgid().map_err(failed())?);
+    let groups: BTreeSet<u32> = getgroups().map_err(failed())?.iter().map(|gid| gid.as_raw()).collect();
+    if [uids.real, uids.effective, uids.saved].iter().all(|uid| uid.as_raw() == user.uid())
+        && [gids.real, gids.effective, gids.saved].iter().all(|gid| gid.as_raw() == user.gid())
+        && groups == user.additional_gids().iter().flatten().copied().collect::<BTreeSet<u32>>()
+    {
+        return Ok(());
+    }
+    Err(Error::State(format!("the process did not become user {} with group {}", user.uid(), user.gid())))
 }
 
 /// Keeps container processes with the same UID from inspecting this process, which holds host memory and the
@@ -295,8 +269,7 @@ pub fn own(stream: BorrowedFd<'_>, user: Uid) {
 
 /// Restricts the capability bounding set to `bounding`.
 fn bound_capabilities(bounding: CapabilitySet) -> Result<()> {
-    for capability in (0..capabilities::COUNT).map(|number| CapabilitySet::from_bits_retain(1_u64 << number))
-    {
+    for capability in capabilities::all() {
         // The query fails for a capability that the kernel does not support. Such a capability does not need
         // to be dropped.
         let is_there = rustix::thread::capability_is_in_bounding_set(capability).unwrap_or(false);
@@ -322,28 +295,19 @@ pub fn drop_all_privileges() -> Result<()> {
     rustix::thread::set_no_new_privs(true).map_err(Error::system("setting no_new_privs"))
 }
 
-/// Converts OCI capability names to a bit set.
-fn capability_set(names: &[String]) -> CapabilitySet {
-    let numbers = names.iter().filter_map(|name| capabilities::number(name));
-    CapabilitySet::from_bits_retain(numbers.fold(0, |all: u64, number| all | 1 << number))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn an_ineffective_user_switch_is_detected() {
-        let me = User {
-            uid: getresuid().unwrap().real.as_raw(),
-            gid: getresgid().unwrap().real.as_raw(),
-            additional_gids: getgroups().unwrap().iter().map(|gid| gid.as_raw()).collect(),
-            umask: None,
-        };
-        me.verify().unwrap();
-        assert!(User { uid: u32::MAX, ..me.clone() }.verify().is_err());
-        assert!(User { gid: u32::MAX, ..me.clone() }.verify().is_err());
-        assert!(User { additional_gids: vec![u32::MAX], ..me }.verify().is_err());
+        let mut me = User::default();
+        me.set_uid(getresuid().unwrap().real.as_raw()).set_gid(getresgid().unwrap().real.as_raw());
+        me.set_additional_gids(Some(getgroups().unwrap().iter().map(|gid| gid.as_raw()).collect()));
+        verify(&me).unwrap();
+        assert!(verify(me.clone().set_uid(u32::MAX)).is_err());
+        assert!(verify(me.clone().set_gid(u32::MAX)).is_err());
+        assert!(verify(me.set_additional_gids(Some(vec![u32::MAX]))).is_err());
     }
 
     #[test]

@@ -9,12 +9,14 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::Stdio;
 
+use libcontainer::oci_spec::runtime::Mount;
 use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags};
 use rustix::thread::LinkNameSpaceType;
 
 use super::anonymous_volumes::resolve;
 use crate::error::{Error, Result};
+use crate::spec::mounts::as_bind;
 use crate::sys;
 
 /// Files in `/proc` that runc allows a volume to be mounted over, mostly for LXCFS.
@@ -34,18 +36,17 @@ const REPLACEABLE: [&str; 11] = [
 
 /// Rejects volumes mounted at or below `/proc`, with the same exceptions as runc. Destinations are resolved
 /// through symlinks in the image, but not through symlinks in other volumes.
-pub fn check_mounts(root: &Path, document: &serde_json::Value) -> Result<()> {
-    for mount in document["mounts"].as_array().into_iter().flatten().filter(|mount| mount["type"] == "bind") {
-        let destination = mount["destination"].as_str().unwrap_or_default();
+pub fn check_mounts(root: &Path, mounts: &[Mount]) -> Result<()> {
+    for (destination, source) in mounts.iter().filter_map(as_bind) {
         let Ok(target) = resolve(root, destination) else { continue };
         let Ok(inside) = target.strip_prefix("proc") else { continue };
         let is_allowed = if inside.as_os_str().is_empty() {
-            let source = rustix::fs::statfs(mount["source"].as_str().unwrap_or_default());
-            source.is_ok_and(|source| source.f_type == rustix::fs::PROC_SUPER_MAGIC)
+            rustix::fs::statfs(source).is_ok_and(|source| source.f_type == rustix::fs::PROC_SUPER_MAGIC)
         } else {
             REPLACEABLE.iter().any(|file| inside == Path::new(file))
         };
         if !is_allowed {
+            let destination = destination.display();
             return Err(Error::Shim(format!(
                 "failed to mount {destination}: volumes are not allowed in /proc"
             )));

@@ -13,6 +13,7 @@
 use std::path::PathBuf;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use libcontainer::oci_spec::runtime::Process;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -148,7 +149,7 @@ pub struct Exec {
     /// The container ID.
     pub id: String,
     /// The OCI process spec.
-    pub process: serde_json::Value,
+    pub process: Box<Process>,
     /// Whether to allocate a terminal.
     pub tty: bool,
     /// Whether to forward the client's input to the process's stdin.

@@ -13,9 +13,10 @@
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-use serde_json::{Value, json};
+use libcontainer::oci_spec::runtime::Mount;
 
 use crate::error::{Error, Result};
+use crate::spec::mounts::{as_bind, bind};
 
 /// The sentinel file in the real root. Dropping the guard deletes it, which also detaches its mount from the
 /// container.
@@ -23,19 +24,12 @@ pub struct RootGuard(PathBuf);
 
 impl RootGuard {
     /// Appends the sentinel mount to libcontainer's spec, and moves the `/dev` mounts just before it.
-    pub fn add(root: &Path, document: &mut Value) -> Result<Self> {
-        if let Some(mounts) = document["mounts"].as_array_mut() {
-            put_dev_last(mounts)?;
-        }
+    pub fn add(root: &Path, mounts: &mut Vec<Mount>) -> Result<Self> {
+        put_dev_last(mounts)?;
         let name = format!(".root-must-not-be-covered-{}", uuid::Uuid::new_v4().simple());
         let path = root.join(&name);
         fs::File::create_new(&path).map_err(Error::file("creating", &path))?;
-        let source = path.to_string_lossy().into_owned();
-        let mount =
-            json!({"destination": format!("/{name}"), "type": "bind", "source": source, "options": ["bind"]});
-        if let Some(mounts) = document["mounts"].as_array_mut() {
-            mounts.push(mount);
-        }
+        mounts.push(bind(format!("/{name}"), &path, &["bind"]));
         Ok(Self(path))
     }
 }
@@ -49,8 +43,8 @@ impl Drop for RootGuard {
 }
 
 /// Returns a mount's destination if it is `/dev` or a path under `/dev` without `..` components.
-fn place_in_dev(mount: &Value) -> Option<&Path> {
-    let path = Path::new(mount["destination"].as_str()?);
+fn place_in_dev(mount: &Mount) -> Option<&Path> {
+    let path = mount.destination().as_path();
     (path.starts_with("/dev") && path.components().all(|part| part != Component::ParentDir)).then_some(path)
 }
 
@@ -58,9 +52,9 @@ fn place_in_dev(mount: &Value) -> Option<&Path> {
 /// A volume at `/dev` itself is a tmpfs at this stage (see `overmounts`).
 ///
 /// Mounts below `/dev` must not traverse symlinks, so they cannot be nested inside a volume.
-fn put_dev_last(mounts: &mut [Value]) -> Result<()> {
+fn put_dev_last(mounts: &mut [Mount]) -> Result<()> {
     let volumes: Vec<&Path> =
-        mounts.iter().filter(|mount| mount["type"] == "bind").filter_map(place_in_dev).collect();
+        mounts.iter().filter(|mount| as_bind(mount).is_some()).filter_map(place_in_dev).collect();
     for inner in mounts.iter().filter_map(place_in_dev) {
         if let Some(outer) = inner.ancestors().skip(1).find(|outer| volumes.contains(outer)) {
             let (inner, outer) = (inner.display(), outer.display());
@@ -77,9 +71,9 @@ fn put_dev_last(mounts: &mut [Value]) -> Result<()> {
 mod tests {
     use super::*;
 
-    fn mounts(paths: &[&str]) -> Vec<Value> {
+    fn mounts(paths: &[&str]) -> Vec<Mount> {
         let kind = |path: &str| if path == "/dev" { "tmpfs" } else { "bind" };
-        paths.iter().map(|path| json!({"destination": path, "type": kind(path)})).collect()
+        paths.iter().map(|path| crate::spec::mounts::mount(*path, kind(path), "/source", &[])).collect()
     }
 
     #[test]

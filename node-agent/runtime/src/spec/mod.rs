@@ -1,6 +1,9 @@
 //! The OCI runtime spec.
 //!
 //! Translates a CRI container configuration to an OCI spec, without creating the container.
+//!
+//! The defaults of `Spec`, `Process`, `Linux`, `Root` and `LinuxCapabilities` describe a sample container, so
+//! every field that they fill in is overwritten here.
 
 pub mod capabilities;
 pub mod mounts;
@@ -11,8 +14,11 @@ pub mod user;
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
+use libcontainer::oci_spec::runtime::{
+    self as oci, Linux, LinuxNamespace, LinuxNamespaceType, LinuxResources, Process, Root, Spec,
+};
 use proto::cri::{ContainerConfig, LinuxContainerSecurityContext, NamespaceMode};
-use serde_json::{Value, json};
+use serde::Deserialize;
 
 use crate::error::{Error, Result};
 use crate::image::config::Defaults;
@@ -98,8 +104,8 @@ impl Request<'_> {
         self.config.linux.as_ref().and_then(|linux| linux.security_context.clone()).unwrap_or_default()
     }
 
-    /// Builds the OCI runtime spec as JSON.
-    pub fn specification(&self) -> Result<Value> {
+    /// Builds the OCI runtime spec.
+    pub fn specification(&self) -> Result<Spec> {
         let security = self.security();
         if security.run_as_group.is_some()
             && security.run_as_user.is_none()
@@ -115,51 +121,50 @@ impl Request<'_> {
             let trees = self.sandbox_context.controller_trees.iter();
             readonly.extend(trees.map(|tree| tree.to_string_lossy().into_owned()));
         }
-        let mut linux = json!({
-            "namespaces": self.namespaces(&security),
-            "resources": resources::document(self.config, security.privileged),
-            "cgroupsPath": self.sandbox_context.cgroup,
-            "maskedPaths": masked,
-            "readonlyPaths": readonly,
-            "devices": mounts::devices(self.config, security.privileged)?,
-        });
-        let bounding = process["capabilities"]["bounding"].as_array().into_iter().flatten();
-        let bounding: Vec<String> = bounding.filter_map(|name| name.as_str().map(String::from)).collect();
-        if let Some(profile) = seccomp::document(&security, &bounding)? {
-            linux["seccomp"] = profile;
-        }
-        Ok(json!({
-            "ociVersion": "1.0.2",
-            "process": process,
-            "root": {"path": self.rootfs, "readonly": security.readonly_rootfs},
-            "hostname": Value::Null,
-            "mounts": mounts::document(self, security.privileged)?,
-            "annotations": self.config.annotations,
-            "linux": linux,
-        }))
+        let bounding = process.capabilities().as_ref().and_then(|sets| sets.bounding().clone());
+        let mut linux = Linux::default();
+        linux
+            .set_namespaces(Some(self.namespaces(&security)))
+            .set_resources(Some(resources::document(self.config, security.privileged)))
+            .set_cgroups_path(Some(self.sandbox_context.cgroup.clone().into()))
+            .set_masked_paths(Some(masked))
+            .set_readonly_paths(Some(readonly))
+            .set_devices(Some(mounts::devices(self.config, security.privileged)?))
+            .set_seccomp(seccomp::document(&security, &bounding.unwrap_or_default())?);
+        let mut root = Root::default();
+        root.set_path(self.rootfs.into()).set_readonly(Some(security.readonly_rootfs));
+        let mut spec = Spec::default();
+        spec.set_version("1.0.2".into())
+            .set_process(Some(process))
+            .set_root(Some(root))
+            .set_hostname(None)
+            .set_mounts(Some(mounts::document(self, security.privileged)?))
+            .set_annotations(Some(self.config.annotations.clone().into_iter().collect()))
+            .set_linux(Some(linux));
+        Ok(spec)
     }
 
-    fn process(&self, security: &LinuxContainerSecurityContext) -> Result<Value> {
-        let capabilities = capabilities::decide(security, &self.sandbox_context.available)?;
-        let mut process = json!({
-            "terminal": self.config.tty,
-            "user": {"uid": self.user.uid, "gid": self.user.gid, "additionalGids": self.user.groups, "umask": 0o022},
-            "args": command_line(self.config, self.image)?,
-            "env": self.environment(),
-            "cwd": self.working_directory(),
-            "capabilities": capabilities,
-            "noNewPrivileges": security.no_new_privs && !security.privileged,
-        });
-        if let Some(name) = self.apparmor {
-            process["apparmorProfile"] = json!(name);
-        }
-        if let Some(labels) = self.selinux {
-            process["selinuxLabel"] = json!(labels.process.to_string());
-        }
+    fn process(&self, security: &LinuxContainerSecurityContext) -> Result<Process> {
+        let mut user = oci::User::default();
+        user.set_uid(self.user.uid).set_gid(self.user.gid).set_umask(Some(0o022));
+        user.set_additional_gids(Some(self.user.groups.clone()));
+        let mut process = Process::default();
+        process
+            .set_capabilities(Some(capabilities::decide(security, &self.sandbox_context.available)?))
+            .set_terminal(Some(self.config.tty))
+            .set_user(user)
+            .set_args(Some(command_line(self.config, self.image)?))
+            .set_env(Some(self.environment()))
+            .set_cwd(self.working_directory().into())
+            .set_rlimits(None)
+            .set_no_new_privileges(Some(security.no_new_privs && !security.privileged))
+            .set_apparmor_profile(self.apparmor.map(String::from))
+            .set_selinux_label(self.selinux.map(|labels| labels.process.to_string()));
         Ok(process)
     }
 
-    fn working_directory(&self) -> String {
+    /// Returns the absolute working directory.
+    pub fn working_directory(&self) -> String {
         let chosen =
             [&self.config.working_dir, &self.image.working_dir].into_iter().find(|dir| !dir.is_empty());
         let chosen = chosen.map_or("/", String::as_str);
@@ -190,21 +195,20 @@ impl Request<'_> {
         all
     }
 
-    fn namespaces(&self, security: &LinuxContainerSecurityContext) -> Vec<Value> {
+    fn namespaces(&self, security: &LinuxContainerSecurityContext) -> Vec<LinuxNamespace> {
+        use LinuxNamespaceType::{Cgroup, Ipc, Mount, Network, Pid, Uts};
         let around = self.sandbox_context;
-        let mut all = vec![json!({"type": "mount"})];
-        let pinned =
-            [("network", &around.network), ("uts", &around.uts), ("ipc", &around.ipc), ("pid", &around.pid)];
-        for (kind, path) in pinned {
-            if let Some(path) = path {
-                all.push(json!({"type": kind, "path": path}));
-            }
+        let namespace = |kind, path| LinuxNamespace::default().set_typ(kind).set_path(path).clone();
+        let mut all = vec![namespace(Mount, None)];
+        let pinned = [(Network, &around.network), (Uts, &around.uts), (Ipc, &around.ipc), (Pid, &around.pid)];
+        for (kind, path) in pinned.into_iter().filter(|(_, path)| path.is_some()) {
+            all.push(namespace(kind, path.clone()));
         }
         if around.pid.is_none() && !around.host_pid {
-            all.push(json!({"type": "pid"}));
+            all.push(namespace(Pid, None));
         }
         if around.unified_cgroups && !security.privileged {
-            all.push(json!({"type": "cgroup"}));
+            all.push(namespace(Cgroup, None));
         }
         all
     }
@@ -245,22 +249,35 @@ fn restricted_paths(
     (security.masked_paths.clone(), security.readonly_paths.clone())
 }
 
-/// Returns the process spec for an exec: the container's own, with different arguments.
-pub fn exec_process(specification: &Value, arguments: &[String], tty: bool) -> Result<Value> {
-    if arguments.is_empty() {
-        return Err(Error::Invalid("exec needs a command".into()));
-    }
-    let mut process = specification["process"].clone();
-    process["args"] = json!(arguments);
-    process["terminal"] = json!(tty);
-    if let (true, Some(environment)) = (tty, process["env"].as_array_mut()) {
-        let has_terminal =
-            environment.iter().any(|entry| entry.as_str().is_some_and(|text| text.starts_with("TERM=")));
-        if !has_terminal {
-            environment.push(json!("TERM=xterm"));
+/// The parts of a container's `config.json` that are needed after its creation. The rest is not parsed: in a
+/// file of version 0.1.0, the seccomp profile can name an architecture that [`Spec`] rejects.
+#[derive(Debug, Deserialize)]
+pub struct Stored {
+    process: Process,
+    /// The `linux` section.
+    pub linux: StoredLinux,
+}
+
+/// The `linux` section of a [`Stored`] spec.
+#[derive(Debug, Deserialize)]
+pub struct StoredLinux {
+    /// The limits and device rules at creation.
+    pub resources: LinuxResources,
+}
+
+impl Stored {
+    /// Returns the process spec for an exec: the container's own, with different arguments.
+    pub fn exec_process(mut self, arguments: &[String], tty: bool) -> Result<Process> {
+        if arguments.is_empty() {
+            return Err(Error::Invalid("exec needs a command".into()));
         }
+        self.process.set_args(Some(arguments.to_vec())).set_terminal(Some(tty));
+        let environment = self.process.env_mut().get_or_insert_default();
+        if tty && !environment.iter().any(|entry| entry.starts_with("TERM=")) {
+            environment.push("TERM=xterm".into());
+        }
+        Ok(self.process)
     }
-    Ok(process)
 }
 
 /// Decodes a CRI namespace mode. Unknown values default to `Pod`, the safest.
@@ -275,8 +292,16 @@ fn mounted_by_config(config: &ContainerConfig) -> BTreeSet<&str> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use super::*;
-    use proto::cri::KeyValue;
+    use proto::cri::{Capability, Device, KeyValue, LinuxContainerConfig, LinuxContainerResources};
+    use serde_json::{Value, json};
+
+    fn exec_process(document: &Value, arguments: &[String], tty: bool) -> Result<Value> {
+        let stored: Stored = serde_json::from_value(document.clone()).unwrap();
+        stored.exec_process(arguments, tty).map(|process| json!(process))
+    }
 
     fn strings(list: &[&str]) -> Vec<String> {
         list.iter().map(ToString::to_string).collect()
@@ -330,8 +355,8 @@ mod tests {
             selinux: None,
             sandbox_context: &around,
         };
-        let document = request.specification().unwrap();
-        let spec: libcontainer::oci_spec::runtime::Spec = serde_json::from_value(document.clone()).unwrap();
+        let document = json!(request.specification().unwrap());
+        let spec: Spec = serde_json::from_value(document.clone()).unwrap();
         assert_eq!(spec.process().as_ref().unwrap().args().as_ref().unwrap(), &strings(&["sh"]));
         let environment = document["process"]["env"].as_array().unwrap();
         assert!(environment.contains(&json!("PATH=/bin")) && !environment.contains(&json!(DEFAULT_PATH)));
@@ -342,6 +367,96 @@ mod tests {
         assert!(readonly.contains(&json!("/sys/fs/cgroup/memory")), "its limits are not its own to change");
         let exec = exec_process(&document, &strings(&["ls"]), false).unwrap();
         assert_eq!(exec["args"], json!(["ls"]));
+    }
+
+    /// Shims of other versions read this file, and no default of the `oci-spec` crate may appear in it.
+    #[test]
+    fn the_document_contains_exactly_what_was_requested() {
+        let capabilities = Capability {
+            add_capabilities: strings(&["CHOWN"]),
+            drop_capabilities: strings(&["ALL"]),
+            ..Default::default()
+        };
+        let security = LinuxContainerSecurityContext {
+            capabilities: Some(capabilities),
+            masked_paths: strings(&["/masked"]),
+            ..Default::default()
+        };
+        let resources = LinuxContainerResources {
+            cpu_shares: 2,
+            cpu_quota: -1,
+            cpuset_cpus: "0".into(),
+            memory_limit_in_bytes: 4096,
+            memory_swap_limit_in_bytes: 8192,
+            unified: [("pids.max".into(), "9".into()), ("memory.high".into(), "1".into())].into(),
+            ..Default::default()
+        };
+        let config = ContainerConfig {
+            command: strings(&["true"]),
+            devices: vec![Device {
+                host_path: "/dev/null".into(),
+                permissions: "r".into(),
+                ..Default::default()
+            }],
+            linux: Some(LinuxContainerConfig {
+                resources: Some(resources),
+                security_context: Some(security),
+            }),
+            ..Default::default()
+        };
+        let request = Request {
+            config: &config,
+            image: &Defaults::default(),
+            user: &User { uid: 7, gid: 8, groups: vec![8], ..User::default() },
+            rootfs: Path::new("/rootfs"),
+            apparmor: None,
+            selinux: None,
+            sandbox_context: &sandbox_context(),
+        };
+        let mut document = json!(request.specification().unwrap());
+        assert_eq!(document["mounts"].as_array().unwrap().len(), 8);
+        document["mounts"] = document["mounts"][0].take();
+        let null = std::fs::metadata("/dev/null").unwrap();
+        let (uid, gid) = (null.uid(), null.gid());
+        let process = json!({
+            "terminal": false, "args": ["true"], "env": [DEFAULT_PATH, "HOSTNAME=pod", "HOME=/"], "cwd": "/",
+            "user": {"uid": 7, "gid": 8, "additionalGids": [8], "umask": 0o022}, "noNewPrivileges": false,
+            "capabilities": {"bounding": ["CAP_CHOWN"], "effective": ["CAP_CHOWN"], "permitted": ["CAP_CHOWN"],
+                "inheritable": [], "ambient": []},
+        });
+        let resources = json!({
+            "devices": [{"allow": false, "access": "rwm"},
+                {"allow": true, "type": "c", "major": 1, "minor": 3, "access": "r"}],
+            "cpu": {"shares": 2, "quota": -1, "cpus": "0"}, "memory": {"limit": 4096, "swap": 8192},
+            "pids": {"limit": 9}, "unified": {"memory.high": "1"},
+        });
+        let linux = json!({
+            "namespaces": [{"type": "mount"}, {"type": "network", "path": "/run/net"},
+                {"type": "uts", "path": "/run/uts"}, {"type": "pid"}],
+            "resources": resources, "cgroupsPath": "/kontiki/pod/c",
+            "maskedPaths": ["/masked"], "readonlyPaths": ["/sys/fs/cgroup/memory"],
+            "devices": [{"path": "/dev/null", "type": "c", "major": 1, "minor": 3, "fileMode": 0o666,
+                "uid": uid, "gid": gid}],
+        });
+        let expected = json!({
+            "ociVersion": "1.0.2", "root": {"path": "/rootfs", "readonly": false}, "annotations": {},
+            "mounts": {"destination": "/proc", "type": "proc", "source": "proc",
+                "options": ["nosuid", "noexec", "nodev"]},
+            "process": process, "linux": linux,
+        });
+        assert_eq!(document, expected);
+    }
+
+    #[test]
+    fn an_exec_does_not_depend_on_the_stored_seccomp_profile() {
+        let document = json!({
+            "process": {"args": ["sh"], "env": [], "cwd": "/", "user": {"uid": 7, "gid": 8}}, "hostname": null,
+            "linux": {"resources": {}, "seccomp": {"defaultAction": "SCMP_ACT_LOG", "architectures": ["NEW"]}},
+        });
+        let expected = json!({
+            "args": ["ls"], "env": ["TERM=xterm"], "cwd": "/", "user": {"uid": 7, "gid": 8}, "terminal": true,
+        });
+        assert_eq!(exec_process(&document, &strings(&["ls"]), true).unwrap(), expected);
     }
 
     #[test]
@@ -377,7 +492,7 @@ mod tests {
                 sandbox_context: &sandbox_context(),
             };
             let all = mounts::document(&request, false).unwrap();
-            all.iter().map(|mount| mount["type"].as_str().unwrap().to_string()).collect::<Vec<_>>()
+            all.iter().map(|mount| mount.typ().clone().unwrap()).collect::<Vec<_>>()
         };
         for path in ["/", "/link", "/sys/.", "/sys/fs"] {
             assert_eq!(order(path)[..3], ["proc", "sysfs", "cgroup"], "{path}");
@@ -401,7 +516,7 @@ mod tests {
             selinux: labels.as_ref(),
             sandbox_context: &sandbox_context(),
         };
-        let document = request.specification().unwrap();
+        let document = json!(request.specification().unwrap());
         for process in [&document["process"], &exec_process(&document, &strings(&["ls"]), false).unwrap()] {
             assert_eq!(process["apparmorProfile"], "web");
             assert_eq!(process["selinuxLabel"], "u:r:container_t:s0:c1,c2");

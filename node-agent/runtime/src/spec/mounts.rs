@@ -4,8 +4,9 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use proto::cri::{ContainerConfig, Device, Mount, MountPropagation};
-use serde_json::{Value, json};
+use libcontainer::oci_spec::runtime::{LinuxDevice, LinuxDeviceCgroup, LinuxDeviceType, Mount};
+use proto::cri::{self, ContainerConfig, Device, MountPropagation};
+use rustix::fs::{major, minor};
 
 use super::{Request, mounted_by_config};
 use crate::error::{Error, Result};
@@ -19,7 +20,7 @@ const SKIPPED_IN_DEV: &[&str] =
 const DEV_DEPTH_MAX: usize = 3;
 
 /// Returns the OCI mounts in mount order.
-pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
+pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Mount>> {
     let (config, around) = (request.config, request.sandbox_context);
     // libcontainer passes each option to the kernel separately, so commas in an SELinux level need no
     // quoting.
@@ -34,11 +35,7 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
     let terminals = format!("gid={}", around.users.map_or(0, |ids| ids.first) + 5);
     let cgroups = if privileged && around.unified_cgroups {
         // A new mount in the host's cgroup namespace would clear options such as `nsdelegate` for the host.
-        bind(
-            "/sys/fs/cgroup",
-            Path::new("/sys/fs/cgroup"),
-            &["bind", "rprivate", "nosuid", "noexec", "nodev", sys],
-        )
+        bind("/sys/fs/cgroup", "/sys/fs/cgroup", &["bind", "rprivate", "nosuid", "noexec", "nodev", sys])
     } else {
         mount("/sys/fs/cgroup", "cgroup", "cgroup", &["nosuid", "noexec", "nodev", "relatime", sys])
     };
@@ -58,24 +55,20 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
     let access = if request.security().readonly_rootfs { "ro" } else { "rw" };
     let files =
         around.etc_files.iter().map(|(file, target)| bind(target, file, &["bind", "rprivate", access]));
-    let mut all: Vec<Value> = base
+    let mut all: Vec<Mount> = base
         .into_iter()
         .chain(files)
-        .filter(|mount| !own.contains(mount["destination"].as_str().unwrap_or_default()))
+        .filter(|mount| !own.contains(mount.destination().to_str().unwrap_or_default()))
         // Omit the cgroup mount if a volume replaces `/sys`, because the mount path could then resolve to an
         // untrusted location.
-        .filter(|mount| mount["destination"] != "/sys/fs/cgroup" || !own.contains("/sys"))
+        .filter(|mount| mount.destination() != Path::new("/sys/fs/cgroup") || !own.contains("/sys"))
         .collect();
     for requested in &config.mounts {
         all.push(host_mount(requested)?);
     }
     for requested in config.devices.iter().filter(|requested| !is_in_dev(requested)) {
         device_node(&requested.host_path, container_path(requested))?;
-        all.push(bind(
-            container_path(requested),
-            &source(&requested.host_path)?,
-            &["bind", "rprivate", "rw"],
-        ));
+        all.push(bind(container_path(requested), source(&requested.host_path)?, &["bind", "rprivate", "rw"]));
     }
     sort(&mut all);
     Ok(all)
@@ -86,22 +79,33 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Value>> {
 /// The order matters for security: with cgroup v1, libcontainer creates symlinks in `<root>/sys/fs/cgroup`
 /// using host paths. A volume already mounted along that path could redirect these writes to any host
 /// directory.
-pub fn sort(mounts: &mut [Value]) {
+pub fn sort(mounts: &mut [Mount]) {
     mounts.sort_by_key(|mount| {
-        let is_of_kernel = matches!(mount["type"].as_str(), Some("proc" | "sysfs" | "cgroup"));
-        (!is_of_kernel, Path::new(mount["destination"].as_str().unwrap_or_default()).iter().count())
+        let is_of_kernel = matches!(mount.typ().as_deref(), Some("proc" | "sysfs" | "cgroup"));
+        (!is_of_kernel, mount.destination().iter().count())
     });
 }
 
-fn mount(destination: &str, kind: &str, source: &str, options: &[&str]) -> Value {
-    json!({"destination": destination, "type": kind, "source": source, "options": options})
+/// Returns an OCI mount of the file system type `kind`.
+pub fn mount(path: impl Into<PathBuf>, kind: &str, source: impl Into<PathBuf>, options: &[&str]) -> Mount {
+    let mut mount = Mount::default();
+    mount.set_destination(path.into()).set_typ(Some(kind.into())).set_source(Some(source.into()));
+    mount.set_options(Some(options.iter().map(ToString::to_string).collect()));
+    mount
 }
 
-fn bind(destination: &str, source: &Path, options: &[&str]) -> Value {
-    json!({"destination": destination, "type": "bind", "source": source, "options": options})
+/// Returns an OCI bind mount.
+pub fn bind(path: impl Into<PathBuf>, source: impl Into<PathBuf>, options: &[&str]) -> Mount {
+    mount(path, "bind", source, options)
 }
 
-fn host_mount(requested: &Mount) -> Result<Value> {
+/// Returns the destination and source of a bind mount, and `None` for other mounts.
+pub fn as_bind(mount: &Mount) -> Option<(&Path, &Path)> {
+    let source = mount.source().as_deref().filter(|_| mount.typ().as_deref() == Some("bind"))?;
+    Some((mount.destination(), source))
+}
+
+fn host_mount(requested: &cri::Mount) -> Result<Mount> {
     if !requested.container_path.starts_with('/') {
         return Err(Error::Invalid(format!("mount path {:?} is not absolute", requested.container_path)));
     }
@@ -114,11 +118,7 @@ fn host_mount(requested: &Mount) -> Result<Value> {
     if requested.image.is_some() {
         // The shim mounts the image at `host_path` before it creates the container.
         let options = ["bind", "rprivate", "ro", "noexec", "nosuid", "nodev"];
-        return Ok(bind(
-            requested.container_path.trim_end_matches('/'),
-            Path::new(&requested.host_path),
-            &options,
-        ));
+        return Ok(bind(requested.container_path.trim_end_matches('/'), &requested.host_path, &options));
     }
     let source = source(&requested.host_path)?;
     if propagation(requested) != "rprivate" {
@@ -141,7 +141,7 @@ pub fn source(path: &str) -> Result<PathBuf> {
     fs::canonicalize(path).map_err(Error::file("resolving mount source", path))
 }
 
-fn propagation(requested: &Mount) -> &'static str {
+fn propagation(requested: &cri::Mount) -> &'static str {
     match MountPropagation::try_from(requested.propagation).unwrap_or(MountPropagation::PropagationPrivate) {
         MountPropagation::PropagationPrivate => "rprivate",
         MountPropagation::PropagationHostToContainer => "rslave",
@@ -151,14 +151,14 @@ fn propagation(requested: &Mount) -> &'static str {
 
 /// Returns the device nodes to create: the requested devices, plus all host devices for a privileged
 /// container.
-pub fn devices(config: &ContainerConfig, privileged: bool) -> Result<Vec<Value>> {
+pub fn devices(config: &ContainerConfig, privileged: bool) -> Result<Vec<LinuxDevice>> {
     let mut all = Vec::new();
     if privileged {
         host_devices(Path::new("/dev"), 0, &mut all);
     }
     for requested in config.devices.iter().filter(|requested| is_in_dev(requested)) {
         let node = device_node(&requested.host_path, container_path(requested))?;
-        all.retain(|other: &Value| other["path"] != node["path"]);
+        all.retain(|other: &LinuxDevice| other.path() != node.path());
         all.push(node);
     }
     Ok(all)
@@ -176,17 +176,19 @@ fn is_in_dev(requested: &Device) -> bool {
 
 /// Returns the OCI entry that exposes a host device at `path`. `host` may be a symlink, as in
 /// `/dev/disk/by-id`.
-pub fn device_node(host: &str, path: &str) -> Result<Value> {
+pub fn device_node(host: &str, path: &str) -> Result<LinuxDevice> {
     let node = fs::canonicalize(host).ok().and_then(|host| device(&host, path));
     node.ok_or_else(|| Error::Invalid(format!("{host:?} is not a device")))
 }
 
 /// The rule that lets a cgroup use a device node.
-pub fn device_rule(node: &Value, access: &str) -> Value {
-    json!({"allow": true, "type": node["type"], "major": node["major"], "minor": node["minor"], "access": access})
+pub fn device_rule(node: &LinuxDevice, access: &str) -> LinuxDeviceCgroup {
+    let mut rule = LinuxDeviceCgroup::from(node);
+    rule.set_access(Some(access.into()));
+    rule
 }
 
-fn host_devices(directory: &Path, depth: usize, all: &mut Vec<Value>) {
+fn host_devices(directory: &Path, depth: usize, all: &mut Vec<LinuxDevice>) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
         let skipped =
@@ -203,27 +205,29 @@ fn host_devices(directory: &Path, depth: usize, all: &mut Vec<Value>) {
     }
 }
 
-fn device(host: &Path, path: &str) -> Option<Value> {
+fn device(host: &Path, path: &str) -> Option<LinuxDevice> {
     let metadata = fs::symlink_metadata(host).ok()?;
     let kind = metadata.file_type();
-    let letter = match (kind.is_char_device(), kind.is_block_device()) {
-        (true, _) => "c",
-        (_, true) => "b",
+    let kind = match (kind.is_char_device(), kind.is_block_device()) {
+        (true, _) => LinuxDeviceType::C,
+        (_, true) => LinuxDeviceType::B,
         (false, false) => return None,
     };
-    Some(json!({
-        "path": path, "type": letter,
-        "major": rustix::fs::major(metadata.rdev()), "minor": rustix::fs::minor(metadata.rdev()),
-        "fileMode": metadata.permissions().mode() & 0o777, "uid": metadata.uid(), "gid": metadata.gid(),
-    }))
+    let mut node = LinuxDevice::default();
+    node.set_path(path.into()).set_typ(kind).set_file_mode(Some(metadata.permissions().mode() & 0o777));
+    node.set_major(major(metadata.rdev()).into()).set_minor(minor(metadata.rdev()).into());
+    node.set_uid(Some(metadata.uid())).set_gid(Some(metadata.gid()));
+    Some(node)
 }
 
 /// Device access rules for the cgroup.
-pub fn device_rules(config: &ContainerConfig, privileged: bool) -> Vec<Value> {
+pub fn device_rules(config: &ContainerConfig, privileged: bool) -> Vec<LinuxDeviceCgroup> {
+    let mut every_device = LinuxDeviceCgroup::default();
+    every_device.set_allow(privileged).set_access(Some("rwm".into()));
+    let mut all = vec![every_device];
     if privileged {
-        return vec![json!({"allow": true, "access": "rwm"})];
+        return all;
     }
-    let mut all = vec![json!({"allow": false, "access": "rwm"})];
     for requested in &config.devices {
         if let Ok(node) = device_node(&requested.host_path, &requested.host_path) {
             let access = if requested.permissions.is_empty() { "rwm" } else { &requested.permissions };

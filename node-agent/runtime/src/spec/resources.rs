@@ -1,7 +1,7 @@
 //! Container resource limits.
 
+use libcontainer::oci_spec::runtime::{LinuxCpu, LinuxMemory, LinuxPids, LinuxResources};
 use proto::cri::{ContainerConfig, LinuxContainerResources};
-use serde_json::{Map, Value, json};
 
 /// cgroup v2 files that some kernels lack.
 const OPTIONAL: [&str; 2] = ["memory.swap.max", "memory.oom.group"];
@@ -43,47 +43,37 @@ pub fn updated(before: LinuxContainerResources, update: LinuxContainerResources)
 
 /// Returns the `resources` section of the OCI spec. The shim sets the OOM score separately, because
 /// libcontainer fails on hosts that do not allow lowering it.
-pub fn document(config: &ContainerConfig, privileged: bool) -> Value {
-    let mut all = Map::new();
-    all.insert("devices".into(), json!(super::mounts::device_rules(config, privileged)));
-    if let Some(limits) = config.linux.as_ref().and_then(|linux| linux.resources.as_ref()) {
-        add_limits(&mut all, limits);
-    }
-    Value::Object(all)
+pub fn document(config: &ContainerConfig, privileged: bool) -> LinuxResources {
+    let limits = config.linux.as_ref().and_then(|linux| linux.resources.as_ref());
+    let mut all = limits.map(of_limits).unwrap_or_default();
+    all.set_devices(Some(super::mounts::device_rules(config, privileged)));
+    all
 }
 
-fn add_limits(all: &mut Map<String, Value>, limits: &LinuxContainerResources) {
-    let mut cpu = Map::new();
-    for (key, value) in
-        [("shares", limits.cpu_shares), ("quota", limits.cpu_quota), ("period", limits.cpu_period)]
-    {
-        if value > 0 || (key == "quota" && value < 0) {
-            cpu.insert(key.into(), json!(value));
-        }
+fn of_limits(limits: &LinuxContainerResources) -> LinuxResources {
+    /// CRI uses zero or empty for a field that is not set.
+    fn if_set<T: Default + PartialEq>(value: T) -> Option<T> {
+        (value != T::default()).then_some(value)
     }
-    for (key, value) in [("cpus", &limits.cpuset_cpus), ("mems", &limits.cpuset_mems)] {
-        if !value.is_empty() {
-            cpu.insert(key.into(), json!(value));
-        }
-    }
-    if !cpu.is_empty() {
-        all.insert("cpu".into(), Value::Object(cpu));
-    }
+    let mut cpu = LinuxCpu::default();
+    cpu.set_shares(limits.cpu_shares.try_into().ok().and_then(if_set))
+        .set_quota(if_set(limits.cpu_quota))
+        .set_period(limits.cpu_period.try_into().ok().and_then(if_set))
+        .set_cpus(if_set(limits.cpuset_cpus.clone()))
+        .set_mems(if_set(limits.cpuset_mems.clone()));
+    let mut memory = LinuxMemory::default();
     if limits.memory_limit_in_bytes > 0 {
-        let mut memory = json!({"limit": limits.memory_limit_in_bytes});
-        if limits.memory_swap_limit_in_bytes > 0 {
-            memory["swap"] = json!(limits.memory_swap_limit_in_bytes);
-        }
-        all.insert("memory".into(), memory);
+        memory.set_limit(Some(limits.memory_limit_in_bytes));
+        memory.set_swap(if_set(limits.memory_swap_limit_in_bytes.max(0)));
     }
     let mut unified = limits.unified.clone();
     unified.retain(|file, _| !OPTIONAL.contains(&file.as_str()));
-    if let Some(pids) = unified.remove("pids.max").and_then(|text| text.parse::<i64>().ok()) {
-        all.insert("pids".into(), json!({"limit": pids}));
-    }
-    if !unified.is_empty() {
-        all.insert("unified".into(), json!(unified));
-    }
+    let pids = unified.remove("pids.max").and_then(|text| text.parse().ok());
+    let pids = pids.map(|limit| *LinuxPids::default().set_limit(limit));
+    let mut all = LinuxResources::default();
+    all.set_cpu(if_set(cpu)).set_memory(if_set(memory)).set_pids(pids);
+    all.set_unified(if_set(unified.into_iter().collect()));
+    all
 }
 
 #[cfg(test)]
@@ -99,9 +89,7 @@ mod tests {
             unified: OPTIONAL.map(|file| (file.to_string(), "1".to_string())).into(),
             ..LinuxContainerResources::default()
         };
-        let mut generated = Map::new();
-        add_limits(&mut generated, &limits);
-        assert_eq!((generated.len(), optional(&limits)), (0, limits));
+        assert_eq!((of_limits(&limits), optional(&limits)), (LinuxResources::default(), limits));
     }
 
     #[test]

@@ -8,18 +8,18 @@
 use std::fs::File;
 use std::io::Read;
 
+use libcontainer::oci_spec::runtime::Capabilities;
 use proto::cri::LinuxContainerSecurityContext as Security;
 use proto::cri::security_profile::ProfileType;
 use rustix::fs::{Mode, OFlags};
-use serde_json::{Value, json};
 
 use crate::error::{Error, Result};
 use crate::limits::SECCOMP_PROFILE_BYTES_MAX;
-use crate::seccomp::{Filter, Profile, default_profile};
+use crate::seccomp::{Filter, Profile, default_profile, profile};
 
 /// Returns the `linux.seccomp` section for a container with these capabilities, or `None` if it is unconfined
 /// or privileged.
-pub fn document(security: &Security, capabilities: &[String]) -> Result<Option<Value>> {
+pub fn document(security: &Security, capabilities: &Capabilities) -> Result<Option<Profile>> {
     let requested = security.seccomp.as_ref().filter(|_| !security.privileged);
     let profile =
         match requested.map(|requested| (requested.profile_type(), requested.localhost_ref.as_str())) {
@@ -29,7 +29,7 @@ pub fn document(security: &Security, capabilities: &[String]) -> Result<Option<V
         };
     // Report compilation errors now instead of at container start.
     Filter::of(&profile)?;
-    Ok(Some(json!(profile)))
+    Ok(Some(profile))
 }
 
 fn read(path: &str) -> Result<Profile> {
@@ -49,7 +49,7 @@ fn read(path: &str) -> Result<Profile> {
         );
         return Err(Error::Invalid(why));
     }
-    api::json::from_slice(&text).map_err(Error::parse(format!("seccomp profile {path:?}")))
+    profile::parse(&text).map_err(Error::parse(format!("seccomp profile {path:?}")))
 }
 
 #[cfg(test)]
@@ -57,6 +57,7 @@ mod tests {
     use std::fs;
 
     use proto::cri::SecurityProfile;
+    use serde_json::json;
 
     use super::*;
 
@@ -72,7 +73,7 @@ mod tests {
         let file = file.to_string_lossy().into_owned();
         let of = |seccomp, privileged| {
             let security = Security { seccomp, privileged, ..Security::default() };
-            document(&security, &[]).map(|found| found.map(|p| p["defaultAction"].clone()))
+            document(&security, &[].into()).map(|found| found.map(|p| json!(p.default_action())))
         };
         let default = profile(ProfileType::RuntimeDefault, "");
         assert_eq!(of(default.clone(), false).unwrap(), Some(json!("SCMP_ACT_ERRNO")));

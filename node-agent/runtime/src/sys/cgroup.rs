@@ -10,6 +10,7 @@ use std::fs;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
+use libcontainer::oci_spec::runtime::LinuxResources;
 use proto::cri::LinuxContainerResources as Resources;
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -175,17 +176,18 @@ impl Layout {
     }
 
     /// On v2, creates a container's cgroup and applies its OCI device rules. On v1, libcontainer does this.
-    pub fn create_with_devices(&self, group: &str, rules: &serde_json::Value) -> Result<()> {
+    pub fn create_with_devices(&self, group: &str, resources: &LinuxResources) -> Result<()> {
         let Self::Unified(root) = self else { return Ok(()) };
         self.create(group)?;
+        let rules = resources.devices().as_deref().unwrap_or_default();
         super::devices::limit(&root.join(group.trim_start_matches('/')), rules)
     }
 
     /// Revokes access to the host's console, which libcontainer always grants on v1, unless the rules allow
     /// it.
-    pub fn deny_console(&self, group: &str, rules: &serde_json::Value) -> Result<()> {
-        let is_allowed = rules.as_array().into_iter().flatten().any(|rule| {
-            rule["allow"] == true && (rule["type"].is_null() || (rule["major"] == 5 && rule["minor"] == 1))
+    pub fn deny_console(&self, group: &str, resources: &LinuxResources) -> Result<()> {
+        let is_allowed = resources.devices().iter().flatten().any(|rule| {
+            rule.allow() && (rule.typ().is_none() || (rule.major(), rule.minor()) == (Some(5), Some(1)))
         });
         match self.directory("devices", group).map(|directory| directory.join("devices.deny")) {
             Some(file) if !is_allowed && file.exists() => {

@@ -14,8 +14,8 @@ use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::Path;
 
+use libcontainer::oci_spec::runtime::{LinuxDeviceCgroup, LinuxDeviceType};
 use nix::libc;
-use serde_json::Value;
 
 use crate::error::{Error, Result};
 
@@ -33,7 +33,7 @@ struct AllowedDevice {
 }
 
 /// The OCI device types and their `BPF_DEVCG_DEV_*` values.
-const KINDS: [(&str, u32); 2] = [("b", 1), ("c", 2)];
+const KINDS: [(LinuxDeviceType, u32); 2] = [(LinuxDeviceType::B, 1), (LinuxDeviceType::C, 2)];
 /// The `BPF_DEVCG_ACC_*` bits for mknod, read and write.
 const ACCESS: [(char, u32); 3] = [('m', 1), ('r', 2), ('w', 4)];
 const ALL: u32 = 7;
@@ -53,12 +53,11 @@ const ALWAYS: [(u32, Option<u32>); 8] = [
 
 /// Applies OCI device rules to a cgroup: a deny-all rule followed by allow rules. No program is attached if a
 /// rule allows everything.
-pub fn limit(group: &Path, rules: &Value) -> Result<()> {
-    let rules: Vec<&Value> = rules.as_array().into_iter().flatten().collect();
-    if rules.iter().any(|rule| rule["allow"] == true && rule["type"].is_null()) {
+pub fn limit(group: &Path, rules: &[LinuxDeviceCgroup]) -> Result<()> {
+    if rules.iter().any(|rule| rule.allow() && rule.typ().is_none()) {
         return Ok(());
     }
-    let limited = load(&program(&allowed(&rules))).and_then(|program| attach(&program, &File::open(group)?));
+    let limited = load(&program(&allowed(rules))).and_then(|program| attach(&program, &File::open(group)?));
     match limited {
         // Ignore a permission error inside a user namespace. There, the kernel already prevents creating
         // usable device nodes.
@@ -75,7 +74,7 @@ fn is_initial_user_namespace() -> bool {
     map.split_whitespace().eq(["0", "0", "4294967295"])
 }
 
-fn allowed(rules: &[&Value]) -> Vec<AllowedDevice> {
+fn allowed(rules: &[LinuxDeviceCgroup]) -> Vec<AllowedDevice> {
     let mut all: Vec<AllowedDevice> = KINDS
         .iter()
         .map(|(_, kind)| AllowedDevice { kind: *kind, major: None, minor: None, access: 1 })
@@ -87,12 +86,12 @@ fn allowed(rules: &[&Value]) -> Vec<AllowedDevice> {
         minor,
         access: ALL,
     }));
-    all.extend(rules.iter().filter(|rule| rule["allow"] == true).filter_map(|rule| {
-        let number = |field: &str| rule[field].as_u64().and_then(|number| u32::try_from(number).ok());
-        let letters = rule["access"].as_str().unwrap_or_default();
+    all.extend(rules.iter().filter(|rule| rule.allow()).filter_map(|rule| {
+        let number = |number: Option<i64>| number.and_then(|number| u32::try_from(number).ok());
+        let letters = rule.access().as_deref().unwrap_or_default();
         let access = ACCESS.iter().filter(|(letter, _)| letters.contains(*letter)).map(|(_, bit)| bit).sum();
-        let (_, kind) = KINDS.iter().find(|(letter, _)| rule["type"] == *letter)?;
-        Some(AllowedDevice { kind: *kind, major: number("major"), minor: number("minor"), access })
+        let (_, kind) = KINDS.iter().find(|(kind, _)| rule.typ() == Some(*kind))?;
+        Some(AllowedDevice { kind: *kind, major: number(rule.major()), minor: number(rule.minor()), access })
     }));
     all
 }
@@ -232,7 +231,7 @@ fn call<T>(command: libc::c_int, attributes: &T) -> io::Result<libc::c_long> {
 mod tests {
     use std::process::Command;
 
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -258,7 +257,7 @@ mod tests {
         let kernel_log = json!({"allow": true, "type": "c", "major": 1, "minor": 11, "access": "r"});
         let nothing = json!({"allow": false, "access": "rwm"});
         let run = |rules: Value, script: &str| {
-            limit(&group, &rules).unwrap();
+            limit(&group, &serde_json::from_value::<Vec<_>>(rules).unwrap()).unwrap();
             let script = format!("echo $$ > {}/cgroup.procs && {script}", group.display());
             Command::new("sh")
                 .args(["-c", &script])

@@ -269,6 +269,29 @@ fn files_are_replaced_only_by_durable_file() {
     assert!(faults.is_empty(), "use durable_file to replace a file: {faults:?}");
 }
 
+/// A misspelled key in untyped JSON compiles, and silently drops a security setting.
+#[test]
+fn the_container_spec_is_typed() {
+    const MODULES: [&str; 6] = ["cdi/", "seccomp/", "server/container", "shim/", "spec/", "sys/"];
+    let is_untyped = |source: &Source| {
+        let (tokens, _) = source.tokens();
+        tokens.windows(2).any(|at| begins(at, &["Value"]) || begins(at, &["json", "!"]))
+    };
+    for text in ["let spec: serde_json::Value = read();", "write(json!({}))"] {
+        assert!(is_untyped(&Source { path: "a.rs".into(), text: text.into() }), "{text}");
+    }
+    let handles_spec = |path: &str| {
+        let path = path.strip_prefix("node-agent/runtime/src/");
+        path.is_some_and(|path| MODULES.iter().any(|module| path.starts_with(module)))
+    };
+    let sources = sources().expect("the sources are readable").into_iter();
+    let faults: Vec<String> = sources
+        .filter(|source| handles_spec(&source.path) && is_untyped(source))
+        .map(|source| source.path)
+        .collect();
+    assert!(faults.is_empty(), "use the types of libcontainer::oci_spec::runtime: {faults:?}");
+}
+
 #[test]
 fn a_name_in_the_wrong_place_is_found() {
     let source = |path: &str, text: &str| Source { path: path.into(), text: text.into() };
