@@ -92,6 +92,8 @@ pub struct Tls {
 pub struct Endpoint {
     /// The API root, usually with the path `/v2`.
     pub url: Url,
+    /// Whether `registries.yaml` lists this endpoint. Otherwise a pod chose it.
+    pub is_listed: bool,
     /// The image's repository at this endpoint.
     pub repository: String,
     /// The upstream registry, if this endpoint is a mirror on another host.
@@ -177,6 +179,7 @@ impl Registries {
                     .find_map(|config| config.tls.clone())
                     .unwrap_or_default(),
                 url,
+                is_listed,
                 repository,
             }
         };

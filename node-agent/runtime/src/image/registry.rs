@@ -225,9 +225,12 @@ impl Repository {
         }
         let basic = auth.and_then(basic);
         let Challenge::Bearer(parameters) = challenge else { return Ok(basic) };
-        // Require HTTPS for the token server, unless the registry itself uses HTTP. Otherwise a registry
-        // could make the node fetch a token from the cloud metadata service and send it to the registry.
-        let is_secure = |url: &Url| url.scheme() == "https" || self.endpoint.url.scheme() == "http";
+        // Require HTTPS for a token service on another origin. Otherwise a registry could make the node fetch
+        // a token from the cloud metadata service and send it to the registry. Only an HTTP endpoint that the
+        // administrator listed is exempt: one on loopback may be a tenant's NodePort.
+        let Endpoint { url: root, is_listed, .. } = &self.endpoint;
+        let is_exempt = *is_listed && root.scheme() == "http";
+        let is_secure = |url: &Url| url.scheme() == "https" || url.origin() == root.origin() || is_exempt;
         let insecure = || Error::Unauthorized("the registry does not specify an HTTPS token service".into());
         let realm = parameters.get("realm").and_then(|realm| Url::parse(realm).ok());
         let mut realm = realm.filter(is_secure).ok_or_else(insecure)?;
@@ -362,6 +365,47 @@ mod tests {
         }
     }
 
+    fn repository(registry: &TcpListener, is_listed: bool) -> Repository {
+        let endpoint = Endpoint {
+            url: Url::parse(&format!("http://{}/v2", registry.local_addr().unwrap())).unwrap(),
+            is_listed,
+            repository: "a".into(),
+            mirror_of: None,
+            credentials: vec![AuthConfig { auth: "secret".into(), ..AuthConfig::default() }],
+            tls: Default::default(),
+        };
+        Repository::new(endpoint, &Default::default()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_a_listed_registry_gets_a_token_from_another_origin_over_http() {
+        let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (own, elsewhere) = (registry.local_addr().unwrap(), other.local_addr().unwrap());
+        for (realm, is_listed, is_pulled) in [
+            (format!("{own}/token"), false, true),
+            (format!("{elsewhere}/token"), true, true),
+            (format!("{elsewhere}/token"), false, false),
+            (format!("{own}/redirect"), false, false),
+        ] {
+            let handler = |request: &str| {
+                if request.contains("/redirect") {
+                    format!("302 X\r\nLocation: http://{elsewhere}/token")
+                } else if request.contains("/token") || request.contains("Bearer public") {
+                    "200 X".to_string()
+                } else {
+                    format!("401 X\r\nWWW-Authenticate: Bearer realm=\"http://{realm}\"")
+                }
+            };
+            let repository = repository(&registry, is_listed);
+            tokio::select! {
+                () = serve(&registry, handler) => {}
+                () = serve(&other, handler) => {}
+                manifest = repository.manifest("1") => assert_eq!(manifest.is_ok(), is_pulled, "{realm}"),
+            }
+        }
+    }
+
     #[tokio::test]
     async fn a_host_behind_a_redirect_gets_its_own_token_and_never_the_credentials() {
         let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -384,17 +428,7 @@ mod tests {
                 format!("401 X\r\nWWW-Authenticate: Bearer realm=\"http://{elsewhere}/token\"")
             }
         };
-        let repository = Repository::new(
-            Endpoint {
-                url: Url::parse(&format!("http://{}/v2", registry.local_addr().unwrap())).unwrap(),
-                repository: "a".into(),
-                mirror_of: None,
-                credentials: vec![AuthConfig { auth: "secret".into(), ..AuthConfig::default() }],
-                tls: Default::default(),
-            },
-            &Default::default(),
-        )
-        .unwrap();
+        let repository = repository(&registry, true);
         *repository.authorization.lock() = Some(("Basic secret".into(), true));
         tokio::select! {
             () = serve(&registry, of_registry) => {}
