@@ -308,9 +308,9 @@ pub const BACKUP_OUTPUT_CHARS_MAX: usize = 300;
 /// Default time that a deleted local volume stays in the trash: long enough to notice a mistake on the next
 /// day.
 pub const TRASH_SECONDS: u64 = 24 * 3600;
-/// How long a deleted volume stays in the trash under `DiskPressure`. If this were zero, any pod could empty
-/// the trash by filling the disk.
-pub const TRASH_UNDER_PRESSURE: Duration = Duration::from_secs(3600);
+/// How long the last volume that a namespace deleted stays in the trash of a full disk. Otherwise, another
+/// tenant could make a mistaken deletion final by filling the disk.
+pub const TRASH_NEWEST_MIN: Duration = Duration::from_secs(3600);
 /// Maximum interval between sweeps of the trash, which holds deleted local volumes. Each sweep costs two
 /// reads and one synced write per deleted volume.
 pub const TRASH_STEP_MAX: Duration = Duration::from_secs(300);

@@ -171,8 +171,8 @@ pub struct Options {
     /// Under cgroup v2, whether the OOM killer kills a single process instead of the whole container.
     #[serde(rename = "singleProcessOOMKill")]
     pub single_process_oom_kill: bool,
-    /// Seconds to keep a deleted local volume's data in the trash. Defaults to one day, and is capped at one
-    /// hour under `DiskPressure`.
+    /// Seconds to keep a deleted local volume's data in the trash. Defaults to one day. A full disk can
+    /// shorten it.
     pub local_volume_trash_s: u64,
     /// Whether containers may use swap.
     pub memory_swap: node_agent::MemorySwap,

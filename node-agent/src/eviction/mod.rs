@@ -9,9 +9,9 @@
 //!
 //! A hard threshold triggers eviction immediately. A [`soft`] threshold does so after its grace period.
 //!
-//! Under disk pressure, unused images and the files of terminated pods are reclaimed first. The files of an
-//! evicted pod are removed immediately, before any other pod is evicted. Eviction never waits for the API
-//! server, whose store may be on the same disk.
+//! Under disk pressure, unused images, large deleted volumes and the files of terminated pods are reclaimed
+//! first. The files of an evicted pod are removed immediately, before any other pod is evicted. Eviction does
+//! not depend on the API server, whose store may be on the same disk.
 //!
 //! Signals, defaults, ranking and messages match upstream. Critical and static pods are never evicted.
 
@@ -44,7 +44,8 @@ use self::{
 };
 use crate::{
     cri::{Selector, labels, v1},
-    gc, limits, log_archive,
+    gc::{self, volumes::Trash},
+    limits, log_archive,
     measurements::EVICTIONS,
     pod::{orphan, plan::Stop, supervisor::StopRequest},
     resources::{self, Qos},
@@ -147,19 +148,27 @@ impl Watchdog {
                 .concat();
         // Remove retained logs before evicting pods, but only from namespaces whose logs use more space than
         // the largest pod. A pod that fills the disk must not cause other tenants' logs to be deleted.
-        let mut disk_candidates = None;
-        if self.shared.log_archive.is_some() && self.concerns_logs(&crossed, image_fs.as_deref()) {
+        let (logs, mut disk_candidates) = (self.shared.options.logs_dir(), None);
+        if self.shared.log_archive.is_some() && self.concerns(&logs, &crossed, image_fs.as_deref()) {
             disk_candidates = Some(self.candidates(Some(Filesystem::Shared)).await);
         }
         let largest_pod_bytes =
             disk_candidates.iter().flatten().map(|one| one.usage.disk_bytes).max().unwrap_or(0);
-        while self.concerns_logs(&crossed, image_fs.as_deref())
+        while self.concerns(&logs, &crossed, image_fs.as_deref())
             && log_archive::shrink(&self.shared, largest_pod_bytes).await
         {
             observed = self.measure(image_fs.as_deref());
             crossed =
                 [signal::crossed_thresholds(&self.thresholds, &observed), self.soft.observe(&observed, now)]
                     .concat();
+        }
+        if let Some(has_erased) = Box::pin(self.shrink_trash(&observed, image_fs.as_deref(), now)).await {
+            // The next check measures the result, because some file systems report freed space with a delay.
+            if has_erased {
+                return None;
+            }
+            observed = self.measure(image_fs.as_deref());
+            self.soft.observe(&observed, now);
         }
         self.report(&crossed, now);
         if let Some(evicted) = self.check_storage(now).await {
@@ -183,6 +192,33 @@ impl Watchdog {
             None => self.candidates(filesystem).await,
         };
         self.evict(candidates, &threshold, &observed, grace_s).await
+    }
+
+    /// Frees space on the disk of the local volumes if an eviction is due and their trash is not empty.
+    /// Returns whether it erased a volume, or `None` if it did nothing.
+    async fn shrink_trash(
+        &self,
+        observed: &Observations,
+        image_fs: Option<&Path>,
+        now: Timestamp,
+    ) -> Option<bool> {
+        let (threshold, _) = self.most_urgent(observed, now)?;
+        let volumes = self.shared.host.local_volumes(&self.shared.options)?;
+        if !self.concerns(volumes.root(), &[threshold], image_fs) {
+            return None;
+        }
+        let in_inodes = matches!(threshold.signal, Signal::Inodes | Signal::ImageInodes);
+        let trash = Trash::measure(&self.shared, in_inodes).await?;
+        // Images can be pulled again, and the trash cannot. Removing them must not end the check, or a tenant
+        // could prevent all evictions by pulling an image every few seconds.
+        if self.reclaim(Reclaim::Images, &threshold, observed).await {
+            // Some file systems report freed space with a delay.
+            tokio::time::sleep(limits::EVICTION_CHECK).await;
+        }
+        let pods = self.candidates(Filesystem::of(threshold.signal, observed)).await;
+        let seen = self.measure(image_fs).remove(&threshold.signal);
+        let needed = seen.map_or(0, |seen| threshold.amount(seen.capacity).saturating_sub(seen.available));
+        Some(trash.shrink(needed, rank::largest_namespace(&pods, threshold.signal)).await)
     }
 
     /// Frees disk space if `threshold` concerns a disk. Returns whether anything was removed.
@@ -214,13 +250,13 @@ impl Watchdog {
         !discarded.pods.is_empty()
     }
 
-    /// Whether any crossed threshold applies to the filesystem that holds the logs.
-    fn concerns_logs(&self, crossed: &[Threshold], image_fs: Option<&Path>) -> bool {
+    /// Whether any crossed threshold applies to the filesystem that holds `directory`.
+    fn concerns(&self, directory: &Path, crossed: &[Threshold], image_fs: Option<&Path>) -> bool {
         let options = &self.shared.options;
         let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
         crossed.iter().filter(|threshold| threshold.signal.pressure() == Pressure::Disk).any(|threshold| {
             let of_images = image_fs.filter(|_| threshold.signal.name().starts_with("imagefs"));
-            device(of_images.unwrap_or(options.root_dir.as_path())) == device(&options.logs_dir())
+            device(of_images.unwrap_or(options.root_dir.as_path())) == device(directory)
         })
     }
 

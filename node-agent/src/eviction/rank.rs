@@ -62,6 +62,15 @@ pub fn choose(mut candidates: Vec<Candidate>, signal: Signal) -> Option<Candidat
     candidates.into_iter().next()
 }
 
+/// The largest combined usage of the pods of one namespace.
+pub(super) fn largest_namespace(candidates: &[Candidate], signal: Signal) -> u64 {
+    let mut totals = BTreeMap::<&str, u64>::new();
+    for candidate in candidates {
+        *totals.entry(spec::namespace(&candidate.pod)).or_default() += candidate.share(signal).0;
+    }
+    totals.into_values().max().unwrap_or(0)
+}
+
 fn sort(candidates: &mut [Candidate], signal: Signal) {
     candidates.sort_by_cached_key(|candidate| {
         let (used, requested) = candidate.share(signal);
@@ -179,5 +188,19 @@ mod tests {
         let ended = Candidate { has_ended: true, ..candidate("ended", -1, "0", 500) };
         let all = vec![candidate("important", 1_000, "0", 900), candidate("small", 0, "0", 1), ended];
         assert_eq!(spec::name(&choose(all, Signal::Disk).unwrap().pod), "small");
+    }
+
+    #[test]
+    fn the_pods_of_a_namespace_count_together() {
+        let candidates = [("a", 30), ("a", 30), ("b", 50)].map(|(namespace, disk_bytes)| {
+            let mut pod = Pod::default();
+            pod.metadata.namespace = Some(namespace.to_owned());
+            Candidate {
+                pod: Arc::new(pod),
+                usage: Usage { disk_bytes, ..Usage::default() },
+                has_ended: false,
+            }
+        });
+        assert_eq!(largest_namespace(&candidates, Signal::Disk), 60);
     }
 }

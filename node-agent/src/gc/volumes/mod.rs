@@ -5,11 +5,13 @@
 //! sum of the sleep intervals that this process has completed, and an interval counts only if a linearizable
 //! API read succeeds after it. The timer therefore pauses while the node or the control plane is down, and
 //! does not depend on the wall clock.
+//!
+//! No quota covers the trash, so it competes with pods when the disk is full.
 
 #[cfg(test)]
 mod tests;
 
-use std::{io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use api::quantity::Quantity;
 use client::{
@@ -25,18 +27,13 @@ use tracing::warn;
 use crate::{
     limits,
     shared::Shared,
-    sys::{Kernel, Pressure},
-    volume::local::{Directory, Error, State, cluster_id},
+    sys::{Kernel, tree},
+    volume::local::{Directory, Entry, Error, State, cluster_id},
 };
 
 /// Runs until shutdown.
 pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
-    let collector = Collector {
-        client: shared.client.clone(),
-        kernel: Arc::clone(&shared.kernel),
-        node: shared.options.node_name.clone(),
-        directory: shared.host.local_volumes(&shared.options),
-    };
+    let collector = Collector::new(&shared);
     let period = Duration::from_secs(shared.options.local_volume_trash_seconds);
     let step = Duration::from_secs(period.as_secs().div_ceil(4).max(1)).min(limits::TRASH_STEP_MAX);
     let orders = async {
@@ -52,14 +49,71 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     let trash = async {
         loop {
             tokio::time::sleep(step).await;
-            let has_disk_pressure = shared.pressure.read().contains(&Pressure::Disk);
-            let period = if has_disk_pressure { period.min(limits::TRASH_UNDER_PRESSURE) } else { period };
             if let Err(error) = Box::pin(collector.sweep(step, period)).await {
                 warn!(error = chain(&error), "the trash of local volumes could not be checked");
             }
         }
     };
     shutdown.run_until_cancelled(futures::future::join(orders, trash)).await;
+}
+
+/// The deleted volumes that will expire, and their use of a disk.
+pub(crate) struct Trash {
+    collector: Collector,
+    volumes: Vec<(Entry, u64)>,
+}
+
+impl Trash {
+    /// Measures the trash in bytes or in inodes. Returns `None` if it is empty or unreadable.
+    pub(crate) async fn measure(shared: &Shared, in_inodes: bool) -> Option<Self> {
+        Collector::new(shared).measure(in_inodes).await
+    }
+
+    /// Erases volumes early to free up to `needed`, and returns whether it erased any.
+    ///
+    /// `pod_usage` is the most that the pods of any one namespace use. Only a namespace whose trash uses more
+    /// loses volumes, its oldest first. Pods that use more than a tenant's trash are evicted instead. The
+    /// newest volume of each namespace stays for [`limits::TRASH_NEWEST_MIN`].
+    pub(crate) async fn shrink(self, needed: u64, pod_usage: u64) -> bool {
+        let Self { collector, volumes } = self;
+        let mut has_erased = false;
+        for name in erasure_order(volumes, needed, pod_usage) {
+            // Eviction must not wait for the API server, whose store may be on the full disk.
+            let review = Box::pin(collector.review(name, Duration::ZERO, Duration::ZERO));
+            match tokio::time::timeout(limits::EVICTION_CHECK, review).await {
+                Ok(Ok(is_marked)) => has_erased |= is_marked,
+                Ok(Err(_)) | Err(_) => break,
+            }
+        }
+        has_erased && collector.on_disk(Directory::erase_marked).await.is_ok()
+    }
+}
+
+/// Chooses the volumes for [`Trash::shrink`].
+fn erasure_order(mut volumes: Vec<(Entry, u64)>, mut needed: u64, pod_usage: u64) -> Vec<String> {
+    volumes.sort_by_key(|(entry, _)| entry.state.waited());
+    let mut namespaces = BTreeMap::<&str, (u64, Vec<_>)>::new();
+    for (entry, used) in &volumes {
+        let namespace = entry.claim.as_deref().and_then(|claim| claim.split('/').next());
+        let namespace = namespace.unwrap_or_default();
+        let is_newest = !namespaces.contains_key(namespace);
+        let (total, entries) = namespaces.entry(namespace).or_default();
+        if is_newest && entry.state.waited() < Some(limits::TRASH_NEWEST_MIN) {
+            continue;
+        }
+        *total += used;
+        entries.push((&entry.name, *used));
+    }
+    let mut chosen = Vec::new();
+    while needed > 0
+        && let Some((total, entries)) = namespaces.values_mut().max_by_key(|(total, _)| *total)
+        && *total > pod_usage
+        && let Some((name, used)) = entries.pop()
+    {
+        (*total, needed) = (*total - used, needed.saturating_sub(used));
+        chosen.push(name.clone());
+    }
+    chosen
 }
 
 struct Collector {
@@ -101,6 +155,28 @@ fn orders_of(node: &Node) -> Vec<(String, Order)> {
 }
 
 impl Collector {
+    fn new(shared: &Shared) -> Self {
+        Self {
+            client: shared.client.clone(),
+            kernel: Arc::clone(&shared.kernel),
+            node: shared.options.node_name.clone(),
+            directory: shared.host.local_volumes(&shared.options),
+        }
+    }
+
+    async fn measure(self, in_inodes: bool) -> Option<Trash> {
+        let measure = move |entry: Entry| {
+            let (bytes, inodes) = tree::measure(&entry.path);
+            (entry, if in_inodes { inodes } else { bytes })
+        };
+        let volumes = self.on_disk(move |directory| {
+            let expiring = directory.list()?.into_iter().filter(|entry| entry.state.waited().is_some());
+            Ok(expiring.map(measure).collect::<Vec<_>>())
+        });
+        let volumes = volumes.await.ok().filter(|volumes| !volumes.is_empty())?;
+        Some(Trash { collector: self, volumes })
+    }
+
     async fn execute_orders(&self) -> Result<(), Error> {
         let orders = orders_of(&self.client.all::<Node>().get(&self.node).await?);
         let mut outcome = Ok(());
@@ -171,17 +247,18 @@ impl Collector {
         let mut outcome = Ok(());
         for entry in self.on_disk(Directory::list).await? {
             if entry.state != State::Live {
-                outcome = outcome.and(self.review(entry.name, step, period).await);
+                outcome = outcome.and(self.review(entry.name, step, period).await.map(drop));
             }
         }
         outcome.and(self.on_disk(Directory::erase_marked).await)
     }
 
-    async fn review(&self, name: String, step: Duration, period: Duration) -> Result<(), Error> {
+    /// Returns whether the volume was marked for erasure.
+    async fn review(&self, name: String, step: Duration, period: Duration) -> Result<bool, Error> {
         let cluster = cluster_id(&self.client).await?;
         match self.presence(&name).await? {
             Presence::Present | Presence::Terminating => {
-                self.on_disk(move |directory| directory.take_back(&name)).await
+                self.on_disk(move |directory| directory.take_back(&name).map(|()| false)).await
             }
             Presence::Absent => {
                 self.on_disk(move |directory| directory.age(&name, &cluster, step, period)).await

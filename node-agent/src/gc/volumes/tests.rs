@@ -122,6 +122,43 @@ async fn a_deleted_volume_is_erased_after_the_whole_period() {
     assert!(matches!(node.mount().await, Err(Error::DataMissing { .. })));
 }
 
+#[test]
+fn a_full_disk_costs_the_namespace_with_the_largest_trash_its_oldest_volumes() {
+    let volumes = [("a/new", 60, 40), ("a/old", 70, 40), ("b/only", 80, 50), ("c/recent", 59, 500)];
+    let volumes = volumes.map(|(claim, waited, used)| {
+        let state = State::Trashed(STEP * waited);
+        (Entry { name: claim.into(), path: PathBuf::new(), state, claim: Some(claim.into()) }, used)
+    });
+    for (needed, pod_usage, expected) in [
+        (10, 0, &["a/old"][..]),
+        (41, 0, &["a/old", "b/only"]),
+        (999, 0, &["a/old", "b/only", "a/new"]),
+        (999, 50, &["a/old"]),
+        (999, 80, &[]),
+    ] {
+        assert_eq!(erasure_order(volumes.to_vec(), needed, pod_usage), expected, "{needed} {pod_usage}");
+    }
+}
+
+#[tokio::test]
+async fn a_full_disk_erases_only_volumes_whose_deletion_is_confirmed() {
+    for (claim_uid, is_undeleted, expected) in
+        [("first", false, None), ("first", true, Some(State::Live)), ("other", false, Some(State::Held))]
+    {
+        let node = Fixture::new().await;
+        node.delete(claim_uid).await;
+        node.collector().sweep(limits::TRASH_NEWEST_MIN, Duration::MAX).await.unwrap();
+        if is_undeleted {
+            node.undelete(claim_uid).await;
+        }
+        let has_erased = match node.collector().measure(true).await {
+            Some(trash) => trash.shrink(1, 0).await,
+            None => false,
+        };
+        assert_eq!((node.state(), has_erased), (expected, expected.is_none()));
+    }
+}
+
 #[tokio::test]
 async fn an_order_waits_for_pods_and_is_dropped_after_an_undelete() {
     let node = Fixture::new().await;

@@ -278,21 +278,22 @@ impl Directory {
 
     /// Adds `step` to a volume's time in the trash, or marks the volume for erasure once that time reaches
     /// `period`. The caller must have just verified that the PersistentVolume does not exist in `cluster`.
+    /// Returns whether it marked the volume.
     pub(crate) fn age(
         &self,
         name: &str,
         cluster: &str,
         step: Duration,
         period: Duration,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         let (paths, _lock) = (self.paths(name)?, self.lock()?);
         let is_ours = paths.read_record().is_some_and(|record| record.cluster == cluster);
         match paths.read_waited().filter(|_| is_ours) {
             // Compare before adding `step`, because the volume entered the trash partway through its first
             // interval.
-            Some(waited) if waited >= period => paths.mark_for_erasure(),
-            Some(waited) => paths.write_waited(waited.saturating_add(step)),
-            None => remove_file(&paths.waited),
+            Some(waited) if waited >= period => paths.mark_for_erasure().map(|()| true),
+            Some(waited) => paths.write_waited(waited.saturating_add(step)).map(|()| false),
+            None => remove_file(&paths.waited).map(|()| false),
         }
     }
 
@@ -345,6 +346,16 @@ impl Directory {
             }
         }
         Ok(false)
+    }
+}
+
+impl State {
+    /// The elapsed part of the retention period, if the volume will expire.
+    pub(crate) fn waited(self) -> Option<Duration> {
+        match self {
+            Self::Trashed(waited) => Some(waited),
+            Self::Live | Self::Held => None,
+        }
     }
 }
 
