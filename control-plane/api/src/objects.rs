@@ -1,6 +1,6 @@
 //! The interface between plugins and the API server: API verbs on encoded objects.
 //!
-//! [`Objects`] is implemented by the gRPC client that plugins use (control-plane/client) and by an in-memory
+//! [`Objects`] is implemented by the gRPC client that plugins use and by an in-memory
 //! fake for tests. Bodies are JSON, and errors are [`Status`] values.
 
 use std::{pin::Pin, sync::Arc};
@@ -191,43 +191,36 @@ pub enum Write {
 
 /// A connection to an API server. Reads without a resource version are consistent.
 ///
-/// Its methods are internal to Kontiki: use it through a `Client`, and do not implement it.
+/// Prefer the typed `Client`, unless the resource is known only at run time. Do not implement this trait: any
+/// release can add methods.
 #[async_trait]
 pub trait Objects: Send + Sync + 'static {
     /// All served resources, and the groups that could not be discovered.
     ///
     /// Polling discovery is cheap: compare [`Discovery::tag`] to detect changes. An older server that lacks
     /// this method returns `MethodNotAllowed`.
-    #[doc(hidden)]
     async fn discover(&self) -> Result<Arc<Discovery>, Status>;
 
     /// Reads one object, or one of its subresources.
-    #[doc(hidden)]
     async fn get(&self, target: &Target) -> Result<Bytes, Status>;
 
     /// Sends a GET request for a path and query. Used for data outside the store, such as metrics and
     /// aggregated APIs.
-    #[doc(hidden)]
     async fn read(&self, path: &str) -> Result<Bytes, Status>;
 
     /// Lists one consistent page of objects.
-    #[doc(hidden)]
     async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status>;
 
     /// Watches a collection.
-    #[doc(hidden)]
     async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status>;
 
     /// Creates an object, or posts to a subresource (binding, eviction, token).
-    #[doc(hidden)]
     async fn create(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status>;
 
     /// Replaces an object or a subresource. Honors `metadata.resourceVersion` and `metadata.uid` in the body.
-    #[doc(hidden)]
     async fn update(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status>;
 
     /// Patches an object or a subresource.
-    #[doc(hidden)]
     async fn patch(
         &self,
         target: &Target,
@@ -237,11 +230,9 @@ pub trait Objects: Send + Sync + 'static {
     ) -> Result<Bytes, Status>;
 
     /// Deletes an object. `body` is `DeleteOptions` as JSON, or empty. Returns the object or a `Status`.
-    #[doc(hidden)]
     async fn delete(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status>;
 
     /// Deletes all objects that match the selectors.
-    #[doc(hidden)]
     async fn delete_collection(
         &self,
         scope: &Scope,
@@ -251,7 +242,6 @@ pub trait Objects: Send + Sync + 'static {
     ) -> Result<(), Status>;
 
     /// Performs several writes in one call and returns one result per write, in order.
-    #[doc(hidden)]
     async fn batch(
         &self,
         writes: Vec<Write>,

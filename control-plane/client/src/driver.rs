@@ -54,7 +54,6 @@ pub trait Reconcile: Send + Sync + 'static {
 }
 
 /// The newest revision of an object and its children, for [`Reconcile::last_change`].
-#[doc(hidden)]
 pub fn last_change<K: Cached, C: Cached>(object: Option<Arc<K>>, children: &Informer<C>) -> u64 {
     let Some(object) = object else { return 0 };
     let children = children.owned_by(object.meta().uid.as_deref().unwrap_or(""));
@@ -62,7 +61,6 @@ pub fn last_change<K: Cached, C: Cached>(object: Option<Arc<K>>, children: &Info
 }
 
 /// Requeues the key just after the time `at`.
-#[doc(hidden)]
 pub fn after(at: Timestamp) -> After {
     let left = Duration::try_from(at.duration_since(clock::now())).unwrap_or_default();
     // Add a second to make sure that the time has passed.

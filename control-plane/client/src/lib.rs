@@ -117,8 +117,8 @@ pub mod volume_tasks;
 pub mod volumes;
 
 pub use api::{
-    GroupResource, GroupVersionResource, Health, Reason, Status,
-    objects::{Fence, Objects, PatchType},
+    GroupResource, GroupVersionResource, Health, Reason, Status, discovery,
+    objects::{self, Fence, Objects, PatchType},
 };
 pub use error::Error;
 pub use expectations::Expectations;

@@ -36,13 +36,11 @@ impl<K> Object for K where
 }
 
 /// Returns the group, version and resource for `K`.
-#[doc(hidden)]
 pub fn resource_of<K: Object>() -> GroupVersionResource {
     GroupVersionResource::new(&K::group(&()), &K::version(&()), &K::plural(&()))
 }
 
 /// Decodes an object, filling in zero values that the API omits but the Rust type requires.
-#[doc(hidden)]
 pub fn decode<K: DeserializeOwned>(body: &[u8]) -> Result<K, Error> {
     let what = || std::any::type_name::<K>().rsplit("::").next().unwrap_or("object").to_owned();
     // Validating UTF-8 once is cheaper than validating each string.
@@ -59,7 +57,6 @@ pub fn decode<K: DeserializeOwned>(body: &[u8]) -> Result<K, Error> {
 }
 
 /// Encodes an object with its kind and apiVersion.
-#[doc(hidden)]
 pub fn encode<K: Serialize>(object: &K) -> Result<Bytes, Error> {
     let what = || std::any::type_name::<K>().rsplit("::").next().unwrap_or("object").to_owned();
     serde_json::to_vec(object).map(Bytes::from).map_err(|source| Error::Shape {

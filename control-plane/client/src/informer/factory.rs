@@ -114,14 +114,12 @@ impl Informers {
 
     /// Creates a factory whose informers receive the existing objects through their watch, which saves a
     /// request. Intended for informers of single objects.
-    #[doc(hidden)]
     pub fn streaming(objects: Arc<dyn Objects>, shutdown: CancellationToken) -> Self {
         Self::with(objects, shutdown, Mode::WatchList)
     }
 
     /// Creates a factory whose informers relist every `period` instead of watching. This avoids occupying one
     /// of the connection's limited streams.
-    #[doc(hidden)]
     pub fn polling(objects: Arc<dyn Objects>, shutdown: CancellationToken, period: Duration) -> Self {
         Self::with(objects, shutdown, Mode::Poll(period))
     }
@@ -169,14 +167,12 @@ impl Informers {
     /// Like [`Self::separate`], but for resources served by aggregated API servers. Their resource versions
     /// are unrelated to the cluster's, so a new leader does not wait for these informers to reach the
     /// revision at which it was elected.
-    #[doc(hidden)]
     pub fn aggregated(&self) -> Self {
         Self { term: self.term.clone().map(|term| Term { revision: 0, ..term }), ..self.separate() }
     }
 
     /// Stops the unfiltered `K` informer of a resource that is no longer served. This affects all of its
     /// users; see [`Informer::is_stopped`]. Requesting it again starts a new informer.
-    #[doc(hidden)]
     pub fn stop<K: Cached>(&self, resource: &GroupVersionResource) {
         let informer_key = (TypeId::of::<K>(), resource.clone(), Selection::default());
         let Some(informer) = self.shared.running.lock().remove(&informer_key) else { return };

@@ -12,7 +12,6 @@ use crate::limits;
 /// A bounded table of weak references to recently seen values. Use it with
 /// [`share_with`](super::Informer::share_with) when objects with equal parts are not adjacent in name order,
 /// for example when a ReplicaSet's pods have different zone labels.
-#[doc(hidden)]
 pub struct Interner<T>(Mutex<BTreeMap<u64, Weak<T>>>);
 
 impl<T> Default for Interner<T> {

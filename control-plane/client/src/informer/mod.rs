@@ -288,13 +288,11 @@ impl<K: Cached> Informer<K> {
     }
 
     /// Returns the number of objects indexed under `value`.
-    #[doc(hidden)]
     pub fn index_len(&self, index: &'static str, value: &str) -> usize {
         self.shared.store.read().index_len(index, value)
     }
 
     /// Returns all values in the index.
-    #[doc(hidden)]
     pub fn index_values(&self, index: &'static str) -> BTreeSet<String> {
         self.shared.store.read().index_values(index)
     }
@@ -302,7 +300,6 @@ impl<K: Cached> Informer<K> {
     /// Sets a deduplication hook. `share` is called for each incoming object with its previous state and with
     /// each neighbor in name order. It saves memory by making the first argument reuse equal parts of the
     /// second.
-    #[doc(hidden)]
     pub fn share_with(&self, share: impl Fn(&mut K, &K) + Send + Sync + 'static) {
         let share = move |object: &mut dyn Stored, other: &dyn Stored| {
             let object: &mut dyn Any = object;
@@ -314,7 +311,6 @@ impl<K: Cached> Informer<K> {
     /// Sets a fast-path decoder, which receives an object's JSON and the cached object with the same name.
     /// The decoder must return the same result as regular deserialization, or `None` to fall back to regular
     /// deserialization.
-    #[doc(hidden)]
     pub fn decode_with(&self, decode: impl Fn(&str, Option<&K>) -> Option<K> + Send + Sync + 'static) {
         let decode = move |json: &str, previous: Option<Arc<dyn Stored>>| -> Option<Arc<dyn Stored>> {
             let object = decode(json, previous.as_ref().map(|previous| typed_ref::<K>(&**previous)))?;
@@ -325,7 +321,6 @@ impl<K: Cached> Informer<K> {
 
     /// Uses a longer retry backoff while the resource is not installed. Intended for custom resources that
     /// every node watches but most clusters lack.
-    #[doc(hidden)]
     pub fn usually_absent(self) -> Self {
         *self.shared.absent_retry_max.lock() = Some(limits::ABSENT_RETRY_MAX);
         self
@@ -333,7 +328,6 @@ impl<K: Cached> Informer<K> {
 
     /// Polls only rarely while the resource is not installed. Call the returned function whenever CRDs change:
     /// if the resource was missing, it retries immediately and resets the backoff.
-    #[doc(hidden)]
     pub fn retry_on_demand(&self) -> Box<dyn Fn() + Send + Sync> {
         let shared = self.shared.clone();
         *shared.absent_retry_max.lock() = Some(limits::ON_DEMAND_RETRY_MAX);
@@ -352,7 +346,6 @@ impl<K: Cached> Informer<K> {
 
     /// Whether [`Informers::stop`] has stopped this informer. Its cache remains readable but is no longer
     /// updated.
-    #[doc(hidden)]
     pub fn is_stopped(&self) -> bool {
         self.shared.stop.is_cancelled()
     }
@@ -369,7 +362,6 @@ impl<K: Cached> Informer<K> {
     }
 
     /// Like [`Self::on_change`], but skips the existing objects.
-    #[doc(hidden)]
     pub fn on_later_change(&self, handler: impl Fn(&Change<K>) + Send + Sync + 'static) {
         self.listen(Box::new(handler), false);
     }
@@ -381,7 +373,6 @@ impl<K: Cached> Informer<K> {
     }
 
     /// Like [`Self::changes`], but skips the existing keys. For subscribers that list all objects afterward.
-    #[doc(hidden)]
     pub fn later_changes(&self) -> Changes {
         self.shared.collect_changes(self.term.clone(), false)
     }

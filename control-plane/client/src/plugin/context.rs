@@ -115,7 +115,6 @@ impl Context {
 
     /// Returns an in-memory channel that is authenticated as the plugin, or `None` if the plugin does not run
     /// inside a server. The channel supports REST as well as gRPC. It does not add a fencing token to writes.
-    #[doc(hidden)]
     pub fn channel(&self) -> Option<Channel> {
         self.run.channel.clone()
     }
@@ -144,7 +143,6 @@ impl Context {
     }
 
     /// Completes when the leader can write again after an outage, so that failed work can be retried.
-    #[doc(hidden)]
     pub fn recovered(&self) -> impl Future<Output = ()> + Send + '_ {
         self.recovered.notified()
     }
@@ -157,7 +155,6 @@ impl Context {
 
     /// Exports a metric without a prefix, for a plugin that replaces a Kubernetes component. The name must be
     /// unique across plugins.
-    #[doc(hidden)]
     pub fn register_standard_metric(&self, name: &str, help: &str, metric: impl Metric) {
         self.run.report.standard_metrics.lock().register(name, help, metric);
     }

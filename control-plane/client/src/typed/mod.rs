@@ -74,14 +74,12 @@ impl Client {
     }
 
     /// Returns the options sent with every write.
-    #[doc(hidden)]
     pub fn write_options(&self) -> &WriteOptions {
         &self.options
     }
 
     /// Waits until `resource` is served. Resources added by a new Kubernetes version are served once the
     /// upgrade is finalized. Requires the `list` permission. Cancel-safe.
-    #[doc(hidden)]
     pub async fn until_served(&self, resource: &GroupVersionResource) {
         let scope = Scope { resource: resource.clone(), namespace: String::new() };
         let options = ListOptions { limit: 1, metadata_only: true, ..ListOptions::default() };
@@ -134,7 +132,6 @@ impl Client {
     }
 
     /// Like [`Self::update_status`], but does not decode the response.
-    #[doc(hidden)]
     pub async fn send_status<K: Object>(&self, object: &K) -> Result<(), Error> {
         let target = target_of(object).subresource("status");
         let body = self.objects.update(&target, encode(object)?, &self.options).await;
@@ -142,7 +139,6 @@ impl Client {
     }
 
     /// Sends a JSON merge patch for an object, or a subresource of it, and does not decode the response.
-    #[doc(hidden)]
     pub async fn send_merge<K: Object>(
         &self,
         object: &K,
@@ -158,7 +154,6 @@ impl Client {
     }
 
     /// Creates several objects in one call and returns one result per object, in order.
-    #[doc(hidden)]
     pub async fn create_many<K: Object>(&self, objects: &[K]) -> Result<Vec<Result<K, Error>>, Error> {
         let mut writes = Vec::with_capacity(objects.len());
         for object in objects {
@@ -170,7 +165,6 @@ impl Client {
 
     /// Like [`Self::create_many`], for objects that are already encoded. Returns only their metadata, without
     /// managed fields.
-    #[doc(hidden)]
     pub async fn create_encoded<K: Object>(
         &self,
         objects: Vec<(Target, Bytes)>,
@@ -186,7 +180,6 @@ impl Client {
 
     /// Deletes several objects in one namespace, given as `(name, UID)` pairs, and returns one result per
     /// object.
-    #[doc(hidden)]
     pub async fn delete_many<K: Object>(
         &self,
         namespace: &str,
@@ -201,7 +194,6 @@ impl Client {
 
     /// Patches several objects, or a subresource of each, in one call and returns one result per object, in
     /// order.
-    #[doc(hidden)]
     pub async fn patch_many<K: Object>(
         &self,
         subresource: &str,
@@ -237,7 +229,6 @@ impl Client {
 }
 
 /// Returns the request target for an object.
-#[doc(hidden)]
 pub fn target_of<K: Object>(object: &K) -> Target {
     let meta = object.metadata();
     let (namespace, name) = (meta.namespace.as_deref().unwrap_or(""), meta.name.as_deref().unwrap_or(""));
@@ -245,7 +236,6 @@ pub fn target_of<K: Object>(object: &K) -> Target {
 }
 
 /// Reads all pages of a list. Returns the objects and the resource version to watch from.
-#[doc(hidden)]
 pub async fn list_all(
     objects: &dyn Objects,
     scope: &Scope,

@@ -84,7 +84,6 @@ impl DeleteParams {
     }
 
     /// `DeleteOptions` as JSON.
-    #[doc(hidden)]
     pub fn body(&self) -> Bytes {
         let mut options = json!({"kind": "DeleteOptions", "apiVersion": "v1"});
         if self.uid.is_some() || self.resource_version.is_some() {

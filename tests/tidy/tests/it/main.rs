@@ -16,6 +16,7 @@ mod module_cycles;
 mod names;
 mod parity;
 mod parsers;
+mod plugin_api;
 mod processes;
 mod targets;
 mod tokens;
