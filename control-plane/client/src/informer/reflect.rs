@@ -168,8 +168,10 @@ impl Reflector {
         };
         let mut events = self.objects.watch(&self.scope, &options).await?;
         if streams_list {
-            let listed = tokio::time::timeout(limits::CALL_TIMEOUT, self.initial_events(&mut events)).await;
-            *position = Some(listed.map_err(|_| Status::timeout("the watch sent no initial events"))??);
+            let mut objects = Vec::new();
+            let listed = initial_events(&mut events, |body| objects.extend(self.decode(body))).await?;
+            self.replace(objects, &listed);
+            *position = Some(listed);
         }
         Err(self.consume(events, position, failures).await)
     }
@@ -238,23 +240,6 @@ impl Reflector {
         self.decode_into(&mut objects, &page.items);
         self.replace(objects, &page.resource_version);
         Ok(page.resource_version)
-    }
-
-    /// Like [`Self::list`], from the start of a watch.
-    async fn initial_events(&self, events: &mut WatchStream) -> Result<String, Status> {
-        let mut objects = Vec::new();
-        loop {
-            match events.next().await.ok_or_else(ended)?? {
-                WatchEvent::Added(body) => objects.extend(self.decode(&body)),
-                WatchEvent::Bookmark { resource_version, initial_events_end: true } => {
-                    self.replace(objects, &resource_version);
-                    return Ok(resource_version);
-                }
-                WatchEvent::Modified(_) | WatchEvent::Deleted(_) | WatchEvent::Bookmark { .. } => {
-                    return Err(Status::internal("the watch did not mark the end of its initial events"));
-                }
-            }
-        }
     }
 
     fn replace(&self, objects: Vec<Arc<dyn Stored>>, resource_version: &str) {
@@ -401,4 +386,25 @@ fn report(recorder: &Recorder, body: &[u8], why: &str) {
     let about =
         ObjectReference { api_version, kind, namespace, name, uid, resource_version, field_path: None };
     recorder.event(&about, EventType::Warning, "FailedDecode", format!("The object is ignored: {why}"));
+}
+
+/// Passes the initial objects of a watch to `add`, and returns their resource version. The timeout applies to
+/// each event, because a large list can take minutes on a slow link.
+pub(super) async fn initial_events(
+    events: &mut WatchStream,
+    mut add: impl FnMut(&[u8]) + Send,
+) -> Result<String, Status> {
+    loop {
+        let next = tokio::time::timeout(limits::CALL_TIMEOUT, events.next()).await;
+        let next = next.map_err(|_| Status::timeout("the watch stopped sending its initial events"))?;
+        match next.ok_or_else(ended)?? {
+            WatchEvent::Added(body) => add(&body),
+            WatchEvent::Bookmark { resource_version, initial_events_end: true } => {
+                return Ok(resource_version);
+            }
+            WatchEvent::Modified(_) | WatchEvent::Deleted(_) | WatchEvent::Bookmark { .. } => {
+                return Err(Status::internal("the watch did not mark the end of its initial events"));
+            }
+        }
+    }
 }

@@ -258,6 +258,25 @@ async fn a_standby_applies_only_the_last_state_of_each_object_and_does_so_atomic
 }
 
 #[tokio::test(start_paused = true)]
+async fn initial_events_time_out_only_if_they_stall() {
+    use api::objects::{WatchEvent, WatchStream};
+    use futures::StreamExt as _;
+
+    let timeout = crate::limits::CALL_TIMEOUT;
+    for (gap, expected) in [(timeout / 2, (Some("7"), 3)), (timeout * 2, (None, 0))] {
+        let end = WatchEvent::Bookmark { resource_version: "7".to_owned(), initial_events_end: true };
+        let sent = (0..3).map(|_| WatchEvent::Added(bytes::Bytes::new())).chain([end]);
+        let mut events: WatchStream = Box::pin(futures::stream::iter(sent).then(move |event| async move {
+            tokio::time::sleep(gap).await;
+            Ok::<_, api::Status>(event)
+        }));
+        let mut count = 0;
+        let listed = reflect::initial_events(&mut events, |_| count += 1).await.ok();
+        assert_eq!((listed.as_deref(), count), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_streaming_informer_lists_only_if_its_watch_fails() {
     for refuses_watches in [false, true] {
         let rig = rig().await;
