@@ -50,8 +50,8 @@ pub const EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Default timeout of an extender call, as in kube-scheduler.
 pub const EXTENDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of an extender response in bytes. An extender without a node cache returns full Node objects,
-/// and the limit allows 5,000 of them at 12 KiB each.
-pub const EXTENDER_RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// and the limit allows 5,000 of them at 50 KiB each.
+pub const EXTENDER_RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Maximum concurrent extender bind calls per batch.
 pub const EXTENDER_BINDINGS_MAX: usize = 16;
 /// Timeout of one plugin's PreBind for one pod. The pod's resources stay reserved on its node during that

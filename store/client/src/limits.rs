@@ -23,8 +23,8 @@ pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
 /// Maximum messages buffered per watch in the memory store before the watch is canceled as slow.
 pub const MEMORY_WATCH_MESSAGES_MAX: usize = 4096;
 
-/// Maximum response size from a remote store, in bytes. A whole range may arrive in one message.
-pub const REMOTE_RESPONSE_BYTES_MAX: usize = 512 << 20;
+/// Maximum response size from a remote store, in bytes. Matches etcd's client.
+pub const REMOTE_RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// Interval between progress requests for a remote watch that wants progress notifications.
 pub const REMOTE_PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
