@@ -205,6 +205,13 @@ mod tests {
     }
 
     #[test]
+    fn an_anchor_can_have_many_aliases() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, format!("a: &a 1\nb: [{}*a]", "*a, ".repeat(199))).unwrap();
+        assert_eq!(documents(file.path()).unwrap()[0]["b"], Value::from(vec![1; 200]));
+    }
+
+    #[test]
     fn empty_or_unreadable_entries_are_reported_and_skipped() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
