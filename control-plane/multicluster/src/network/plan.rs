@@ -17,7 +17,13 @@ use crate::Cluster;
 /// Returns the nodes that have a WireGuard key and pod CIDRs, oldest first.
 pub fn own_nodes(mut nodes: Vec<Arc<Node>>) -> Vec<RemoteNode> {
     nodes.sort_by_key(|node| node.metadata.creation_timestamp.as_ref().map(|time| time.0));
-    nodes.iter().filter_map(|node| own_node(node)).take(limits::CLUSTER_NODES_MAX).collect()
+    let mut own: Vec<_> = nodes.iter().filter_map(|node| own_node(node)).collect();
+    if own.len() > limits::CLUSTER_NODES_MAX {
+        let limit = limits::CLUSTER_NODES_MAX;
+        tracing::warn!(limit, "too many nodes to publish; other clusters cannot reach the newest ones");
+        own.truncate(limit);
+    }
+    own
 }
 
 /// Builds a node's entry. Endpoints come from the annotation if set, and otherwise from its external and then
@@ -51,7 +57,11 @@ pub fn remote_clusters(others: &[Cluster], claims: &remote_nodes::Clusters) -> r
     all.sort_by_key(|(_, nodes)| nodes.len());
     let (count, mut left, mut clusters) = (all.len(), limits::REMOTE_NODES_MAX, BTreeMap::new());
     for (position, (cluster, mut nodes)) in all.into_iter().enumerate() {
-        nodes.truncate(left / (count - position));
+        let limit = left / (count - position);
+        if nodes.len() > limit {
+            tracing::warn!(cluster = %cluster.name, limit, "too many remote nodes; some are unreachable");
+            nodes.truncate(limit);
+        }
         left -= nodes.len();
         let pod_cidrs = cluster.pod_cidrs.clone();
         clusters.insert(cluster.name.clone(), remote_nodes::Cluster { pod_cidrs, nodes });

@@ -194,6 +194,11 @@ impl Controller {
                 let why = match first.get(&id) {
                     Some((earlier, why)) if *earlier == one => why.clone(),
                     Some(_) => Some(format!("{id} conflicts with another Placement's manifest")),
+                    // An object of an untracked resource would never be pruned.
+                    None if !resources.contains(&one.of) => Some(format!(
+                        "{id} exceeds the limit of {} placed resource types per namespace",
+                        limits::RESOURCES_MAX
+                    )),
                     None => {
                         let is_unchanged = objects
                             .get(&id)

@@ -244,7 +244,7 @@ fn host_ports(pod: &Pod) -> Vec<String> {
 fn trim_table(table: Table, before: &Table, bytes_max: usize) -> Table {
     let mut claims: Vec<_> = table.into_iter().collect();
     claims.sort_by_cached_key(|(claim, _)| !before.contains_key(claim));
-    let mut share = bytes_max;
+    let (wanted, mut share) = (claims.len(), bytes_max);
     loop {
         let (mut spent, mut total) = (HashMap::<String, usize>::new(), 0);
         claims.retain(|(claim, holder)| {
@@ -255,6 +255,10 @@ fn trim_table(table: Table, before: &Table, bytes_max: usize) -> Table {
             *spent <= share
         });
         if total <= bytes_max {
+            if claims.len() < wanted {
+                let omitted = wanted - claims.len();
+                tracing::warn!(omitted, bytes_max, "the traffic claims table is full");
+            }
             return claims.into_iter().collect();
         }
         share /= 2;
