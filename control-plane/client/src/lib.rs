@@ -47,8 +47,8 @@
 //! Guarantees: a changed key is reconciled at least once after the change, and never concurrently. An
 //! informer's store is never older than the changes delivered to its handlers. Writes from a leader that lost
 //! its Lease are rejected (invariant C4). An object that cannot be decoded or handled does not affect others
-//! (invariant C5). Every queue and buffer is bounded. [`Error`] explains which failed writes may have
-//! taken effect.
+//! (invariant C5). Every buffer is bounded, and a work queue holds one entry per key. [`Error`] explains
+//! which failed writes may have taken effect.
 //!
 //! Items that this documentation omits are internal to Kontiki and can change in any release.
 

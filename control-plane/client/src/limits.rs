@@ -79,9 +79,6 @@ pub const QUEUE_RETRY_MAX: Duration = Duration::from_secs(60);
 /// Maximum requeue delay. Objects can specify delays that would overflow the clock, so they are capped at a
 /// year.
 pub const QUEUE_DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Maximum keys per queue. Keys are deduplicated, so this exceeds any cluster's object count. Further keys
-/// are rejected and counted.
-pub const QUEUE_KEYS_MAX: usize = 1_000_000;
 /// If a controller starts with at least this many queued keys, they become a low-priority backlog. Shorter
 /// queues drain quickly anyway.
 pub const QUEUE_BACKLOG_MIN: usize = 100;

@@ -87,8 +87,6 @@ pub struct Metrics {
     pub started: u64,
     /// Keys requeued after a failure.
     pub retried: u64,
-    /// Keys refused because the queue was full.
-    pub refused: u64,
 }
 
 impl<K: Key> Default for Queue<K> {
@@ -250,10 +248,6 @@ impl<K: Key> State<K> {
             }
             return;
         }
-        if self.is_full() {
-            self.metrics.refused += 1;
-            return;
-        }
         self.metrics.added += 1;
         if !self.working.contains_key(&key) {
             self.ready.push_back(key.clone());
@@ -266,10 +260,6 @@ impl<K: Key> State<K> {
         if self.due.get(&key).is_some_and(|earlier| *earlier <= at) {
             return false;
         }
-        if self.is_full() {
-            self.metrics.refused += 1;
-            return false;
-        }
         if let Some(later) = self.due.insert(key.clone(), at) {
             self.by_time.remove(&(later, key.clone()));
         }
@@ -279,10 +269,6 @@ impl<K: Key> State<K> {
 
     fn depth(&self) -> usize {
         self.ready.len() + self.deferred.len()
-    }
-
-    fn is_full(&self) -> bool {
-        self.dirty.len() + self.due.len() >= limits::QUEUE_KEYS_MAX
     }
 
     fn promote(&mut self, now: Instant) {
@@ -351,7 +337,7 @@ mod tests {
         queue.done(&"a");
         assert_eq!(queue.next().await, Some("a"));
         queue.done(&"a");
-        assert_eq!(queue.metrics(), Metrics { depth: 0, added: 2, started: 2, retried: 0, refused: 0 });
+        assert_eq!(queue.metrics(), Metrics { depth: 0, added: 2, started: 2, retried: 0 });
     }
 
     #[tokio::test(start_paused = true)]
