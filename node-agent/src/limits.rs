@@ -18,8 +18,6 @@ pub const PULL_PROGRESS_MIN: Duration = Duration::from_secs(10);
 pub const PULL_PROGRESS_MAX: Duration = Duration::from_secs(5 * 60);
 /// Maximum concurrent pulls per pod, and per namespace and registry. More would only compete for bandwidth.
 pub const PULLS_MAX: usize = 4;
-/// Maximum pull secret entries tried for one image. Each costs a registry request.
-pub const PULL_SECRETS_TRIED_MAX: usize = 16;
 /// Maximum total size of the pull secrets that are searched for one image. Matches the Secret size limit.
 pub const PULL_SECRETS_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of Secrets and credentials that are recorded as having access to an image. If the entry for
@@ -207,8 +205,6 @@ pub const LOG_BYTES_MAX: u64 = 10 << 20;
 pub const LOG_FILES_MAX: usize = 5;
 /// Maximum file name length on Linux, in bytes.
 pub const FILE_NAME_BYTES_MAX: usize = 255;
-/// Maximum static pods per node, far above any realistic number.
-pub const MANIFESTS_MAX: usize = 256;
 /// Maximum size of a static pod manifest, as upstream.
 pub const MANIFEST_BYTES_MAX: u64 = 10 << 20;
 /// Scan interval of the static pod directory.
@@ -228,8 +224,6 @@ pub const LOG_ARCHIVE_WAIT: Duration = Duration::from_secs(5);
 pub const LOG_POLL: Duration = Duration::from_millis(100);
 /// Maximum bytes buffered for one log line. The runtime splits lines at 16 KiB.
 pub const LOG_LINE_BYTES_MAX: usize = 256 << 10;
-/// Maximum directory entries listed by `/logs`. Several times the containers of a full node.
-pub const LOG_LISTING_ENTRIES_MAX: usize = 10_000;
 /// Timeout for reading the filesystem usage of persistent volumes. A network filesystem may hang.
 pub const VOLUME_FILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum series of `terminated_containers_total`. A limit is needed because pods control the exit code

@@ -134,7 +134,7 @@ impl Claims {
     #[must_use]
     pub fn trusting(self, namespaces: &str) -> Self {
         let names = traffic_claims::entries(namespaces).filter(|name| api::names::is_dns_label(name));
-        Self { trusted: names.take(limits::GUESTS_MAX).map(str::to_owned).collect(), ..self }
+        Self { trusted: names.map(str::to_owned).collect(), ..self }
     }
 
     /// Creates the claims from a table and a list of shared hosts, in which `*` matches all hosts.

@@ -9,8 +9,6 @@ use std::{
 
 use hickory_server::proto::rr::Name;
 
-use crate::limits::STUB_DOMAINS_MAX;
-
 /// Namespace of the ConfigMap.
 pub const NAMESPACE: &str = client::protected::DNS.namespace;
 /// Name of the ConfigMap.
@@ -26,8 +24,6 @@ pub struct Invalid(String, Fault);
 enum Fault {
     #[error("expected stubDomains, upstreamNameservers or autopath")]
     UnknownKey,
-    #[error("at most {STUB_DOMAINS_MAX} domains are allowed")]
-    TooManyDomains,
     #[error("{0:?} is not a valid DNS name")]
     Name(String),
     #[error("{0:?} is not a valid address")]
@@ -68,9 +64,6 @@ impl Config {
 
 fn stub_domains(json: &str) -> Result<Vec<(Name, Vec<SocketAddr>)>, Fault> {
     let domains: BTreeMap<String, Vec<String>> = api::json::from_str(json)?;
-    if domains.len() > STUB_DOMAINS_MAX {
-        return Err(Fault::TooManyDomains);
-    }
     let read = |(domain, servers): (&String, &Vec<String>)| {
         let name = absolute(domain).ok_or_else(|| Fault::Name(domain.clone()))?;
         Ok((name, addresses(servers)?))
@@ -108,6 +101,13 @@ mod tests {
         let config = read("upstreamNameservers", r#"["192.0.2.1", "fd00::1", "[fd00::1]:8600"]"#).unwrap();
         let rendered: Vec<_> = config.upstream.iter().map(ToString::to_string).collect();
         assert_eq!(rendered, ["192.0.2.1:53", "[fd00::1]:53", "[fd00::1]:8600"]);
+    }
+
+    #[test]
+    fn a_whole_network_can_have_reverse_zones() {
+        let zones = (0..256).map(|n| format!(r#""{n}.10.in-addr.arpa": ["192.0.2.1"]"#));
+        let json = format!("{{{}}}", zones.collect::<Vec<_>>().join(","));
+        assert_eq!(read("stubDomains", &json).unwrap().stub_domains.len(), 256);
     }
 
     #[test]

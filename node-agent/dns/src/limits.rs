@@ -64,9 +64,6 @@ pub const CACHE_ANSWERS_MAX: usize = 10_000;
 /// configuration.
 pub const CACHE_TTL_S_MAX: u32 = 30;
 
-/// Maximum stub domains. Every forwarded name is compared with all of them.
-pub const STUB_DOMAINS_MAX: usize = 64;
-
 /// Maximum bytes read from `resolv.conf`, as in the libc resolver.
 pub const RESOLV_CONF_BYTES_MAX: u64 = 64 << 10;
 

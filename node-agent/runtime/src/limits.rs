@@ -176,9 +176,6 @@ pub const USER_ID_MAX: u32 = i32::MAX.cast_unsigned();
 /// kilobytes.
 pub const SECCOMP_PROFILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Maximum number of mirrors tried for a pull.
-pub const PULL_ENDPOINTS_MAX: usize = 8;
-
 /// Timeout for connecting to a registry, including the TLS handshake.
 pub const REGISTRY_CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -262,9 +259,6 @@ pub const RELABEL_DEPTH_MAX: usize = 256;
 /// Maximum size of a CDI spec file, in bytes. The spec for eight partitioned GPUs takes a few hundred
 /// kilobytes.
 pub const CDI_SPEC_BYTES_MAX: u64 = 8 << 20;
-
-/// Maximum CDI spec files read per directory. DRA drivers write one file for each of a pod's ResourceClaims.
-pub const CDI_SPECS_MAX: usize = 4096;
 
 /// Default timeout for a CDI hook. The shim blocks on the hook, so this is shorter than the shim request
 /// timeout.

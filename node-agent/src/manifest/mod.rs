@@ -72,7 +72,7 @@ impl ManifestDirectory {
             return Ok(None);
         }
         let mut pods = Pods::new();
-        for path in present.keys().take(limits::MANIFESTS_MAX) {
+        for path in present.keys() {
             let read = read(path).and_then(|bytes| pod(&bytes, &path.to_string_lossy(), &self.node));
             match read {
                 Ok(pod) => drop(pods.insert(spec::uid(&pod).to_owned(), Arc::new(pod))),

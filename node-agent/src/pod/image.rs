@@ -80,7 +80,7 @@ pub fn credentials<'a>(image: &Reference, secrets: impl Iterator<Item = &'a Secr
         }
     }
     found.sort_by_key(|(length, _)| std::cmp::Reverse(*length));
-    found.into_iter().map(|(_, credentials)| credentials).take(limits::PULL_SECRETS_TRIED_MAX).collect()
+    found.into_iter().map(|(_, credentials)| credentials).collect()
 }
 
 fn matches(image: &Reference, key: &str) -> bool {
@@ -174,6 +174,8 @@ mod tests {
         assert_eq!(users("registry.example/teammate/x"), "a");
         assert_eq!(["nginx", "docker.io/nginx", "index.docker.io/library/nginx"].map(users), ["c"; 3]);
         assert_eq!(users("other.example/x"), "");
+        let image = Reference::parse("nginx").unwrap();
+        assert_eq!(credentials(&image, [&secret; 40].into_iter()).len(), 40, "every match is tried");
     }
 
     #[test]

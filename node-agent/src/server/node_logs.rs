@@ -90,7 +90,7 @@ fn listing(entries: fs::ReadDir) -> String {
         let name: String = entry.file_name().as_encoded_bytes().iter().map(byte).collect();
         format!("<a href=\"{name}{slash}\">{name}{slash}</a>\n")
     };
-    let mut rows: Vec<String> = entries.flatten().take(limits::LOG_LISTING_ENTRIES_MAX).map(row).collect();
+    let mut rows: Vec<String> = entries.flatten().map(row).collect();
     rows.sort();
     format!("<!doctype html>\n<pre>\n{}</pre>\n", rows.concat())
 }

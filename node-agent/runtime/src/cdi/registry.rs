@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::edits::Edits;
 use crate::error::{Error, Result};
-use crate::limits::{CDI_SPEC_BYTES_MAX, CDI_SPECS_MAX};
+use crate::limits::CDI_SPEC_BYTES_MAX;
 
 /// A CDI spec file, which defines devices of one kind, such as `nvidia.com/gpu`.
 #[derive(Debug, Deserialize)]
@@ -52,7 +52,7 @@ impl Registry {
         for (priority, directory) in directories.iter().enumerate() {
             let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
             let is_spec = |path: &PathBuf| path.extension().is_some_and(|end| end == "json" || end == "yaml");
-            for path in paths.filter(is_spec).take(CDI_SPECS_MAX).collect::<BTreeSet<_>>() {
+            for path in paths.filter(is_spec).collect::<BTreeSet<_>>() {
                 match read(&path) {
                     Ok(spec) => registry.files.push(File { path, priority, spec }),
                     Err(why) => registry.faults.push(format!("{}: {why}", path.display())),

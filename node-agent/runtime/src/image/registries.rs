@@ -29,7 +29,6 @@ use serde::Deserialize;
 use super::config::nullable;
 use super::reference::{DEFAULT_REGISTRY, Reference, canonical_registry};
 use crate::error::{Error, Result};
-use crate::limits::PULL_ENDPOINTS_MAX;
 
 /// The `registries.yaml` file and its candidate paths. It is small, and is reread for every pull.
 #[derive(Debug)]
@@ -154,7 +153,7 @@ impl Registries {
         let mut places: Vec<(Url, String, bool)> = Vec::new();
         if let Some(Some(mirror)) = entry(&self.mirrors, &name.registry).or(self.mirrors.get("*")) {
             let repository = mirror.rewritten(&name.repository);
-            let urls = mirror.endpoint.iter().take(PULL_ENDPOINTS_MAX).filter_map(|text| api_root(text));
+            let urls = mirror.endpoint.iter().filter_map(|text| api_root(text));
             places.extend(urls.map(|url| (url, repository.clone(), true)));
         }
         for url in default_roots(&name.registry) {
