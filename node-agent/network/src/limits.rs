@@ -67,10 +67,6 @@ pub const NAMESPACE_ELEMENTS_MAX: usize = 512 * 1024;
 /// because it needs its own set and two rules.
 #[cfg(feature = "proxy")]
 pub const AFFINITY_ELEMENTS: usize = 32;
-/// Maximum endpoints per Service port that receive traffic. This also bounds the nftables chains, because
-/// each distinct endpoint count needs two.
-#[cfg(feature = "proxy")]
-pub const PORT_ENDPOINTS_MAX: usize = 4096;
 /// How long the initial sync waits for the traffic claims table, which grants Services their ports on node
 /// addresses.
 #[cfg(feature = "proxy")]

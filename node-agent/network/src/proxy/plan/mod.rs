@@ -385,13 +385,7 @@ impl Planner {
         } else {
             usable.retain(|(endpoint, _)| endpoint.serving_while_terminating);
         }
-        usable
-            .into_iter()
-            .map(|(_, back)| back)
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .take(limits::PORT_ENDPOINTS_MAX)
-            .collect()
+        usable.into_iter().map(|(_, back)| back).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Keeps the endpoints hinted for this node, or else for its zone. Hints apply only if every endpoint has

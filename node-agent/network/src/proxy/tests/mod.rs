@@ -100,6 +100,14 @@ fn only_ready_endpoints_get_traffic_and_terminating_ones_when_none_is_ready() {
 }
 
 #[test]
+fn every_endpoint_of_a_large_service_gets_traffic() {
+    let mut planner = with_web(json!({}));
+    let endpoints = (0..5000).map(|n| endpoint(&format!("10.244.{}.{}", n / 250, 2 + n % 250), "other"));
+    put_slice(&mut planner, "web", 8080, endpoints.collect());
+    assert_eq!(backends(&planner).len(), 5000);
+}
+
+#[test]
 fn an_unreachable_endpoint_of_another_cluster_gets_traffic_only_when_no_other_is_left() {
     let mut planner = with_web(json!({}));
     let (clusters, responsive) =
