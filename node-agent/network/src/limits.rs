@@ -17,13 +17,14 @@ pub const POLICY_RULES_MAX: usize = 4096;
 /// 1.0.6 reads all ranges of all tables, at 7 ms per thousand.
 #[cfg(feature = "proxy")]
 pub const POLICY_RANGES_MAX: usize = 8192;
-/// Maximum pod addresses in the nftables sets for one namespace's NetworkPolicies. This allows ten selectors
-/// that each match 20,000 pods.
+/// Maximum pod addresses in the nftables sets for one namespace's NetworkPolicies. This allows six selectors
+/// that each match all 150,000 pods of the largest cluster.
 #[cfg(feature = "proxy")]
-pub const POLICY_ADDRESSES_MAX: usize = 200_000;
-/// Maximum label and port name comparisons per plan for one namespace's policies: about 100 ms of work.
+pub const POLICY_ADDRESSES_MAX: usize = 1_000_000;
+/// Maximum label and port name comparisons per plan for one namespace's policies: about a second of work.
+/// This allows 60 selectors that each examine 150,000 pods.
 #[cfg(feature = "proxy")]
-pub const POLICY_STEPS_MAX: usize = 2_000_000;
+pub const POLICY_STEPS_MAX: usize = 20_000_000;
 /// Initial retry delay after a failure to load rules or routes.
 pub const LOAD_RETRY_MIN: Duration = Duration::from_millis(200);
 /// Maximum retry delay for loading rules or routes. Pods cannot start in the meantime.

@@ -443,6 +443,10 @@ fn a_pod_retrying_after_a_slow_transaction_waits_for_no_other() {
 fn a_huge_policy_is_cheap_or_fails_alone_and_closed() {
     let each = |count: u32, one: &dyn Fn(u32) -> Value| (1..=count).map(one).collect::<Vec<_>>();
     let mut cluster = cluster();
+    for n in 1..=120 {
+        let pod = json!({"labels": {"pod": "more"}, "node": "n2", "ips": [format!("10.0.4.{n}")]});
+        put_pod(&mut cluster, "y", &format!("more{n}"), pod);
+    }
     put_policy(&mut cluster, "x/small", &json!({"ingress": [{"ports": [{"port": 40_001}]}]}));
     put_policy(&mut cluster, "z/other", &json!({"ingress": [{"ports": [{"port": 2}, {"port": 4}]}]}));
     let adjacent = each(30_000, &|n| json!({"port": n}));
@@ -451,6 +455,10 @@ fn a_huge_policy_is_cheap_or_fails_alone_and_closed() {
     assert!(reaches(&cluster, "y/a > x/a tcp 2"));
 
     let labels = json!({"matchExpressions": [{"key": "k", "operator": "NotIn", "values": each(1000, &|n| json!(n.to_string()))}]});
+    let peers = each(100, &|_| json!({"namespaceSelector": labels, "podSelector": labels}));
+    put_policy(&mut cluster, "x/huge", &json!({"ingress": [{"from": peers}]}));
+    assert!(plan::plan(&cluster, "n1").left_out.is_empty(), "13 million comparisons fit");
+
     let block = |n: u32| json!({"ipBlock": {"cidr": format!("10.{}.{}.0/25", n / 256, n % 256)}});
     for (ingress, why) in [
         (json!([{"ports": each(30_000, &|n| json!({"port": 2 * n}))}]), Exceeded::Ranges),
