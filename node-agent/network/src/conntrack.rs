@@ -73,10 +73,10 @@ pub struct Flow {
 /// module, and a container may not write all of them.
 #[cfg(feature = "proxy")]
 pub(crate) fn raise_limits() {
-    for (name, minimum) in [
-        ("tcp_timeout_close_wait", limits::CONNTRACK_CLOSE_WAIT_S_MIN),
-        ("max", limits::CONNTRACK_ENTRIES_MIN),
-    ] {
+    let cpus = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
+    for (name, minimum) in
+        [("tcp_timeout_close_wait", limits::CONNTRACK_CLOSE_WAIT_S_MIN), ("max", table_capacity(cpus))]
+    {
         let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
         let current = std::fs::read_to_string(&path).ok().and_then(|text| text.trim().parse::<u64>().ok());
         if current.is_some_and(|current| current < minimum)
@@ -85,6 +85,12 @@ pub(crate) fn raise_limits() {
             tracing::warn!(%path, minimum, %error, "cannot raise a connection tracking limit");
         }
     }
+}
+
+#[cfg(feature = "proxy")]
+fn table_capacity(cpus: u64) -> u64 {
+    (cpus * limits::CONNTRACK_ENTRIES_PER_CPU)
+        .clamp(limits::CONNTRACK_ENTRIES_MIN, limits::CONNTRACK_ENTRIES_MAX)
 }
 
 /// Deletes the stale UDP flows of an IP family and returns their count.
@@ -254,4 +260,13 @@ fn flow(entry: &[u8], family: Family, own: &BTreeSet<IpAddr>) -> Option<Flow> {
     let to_node = destination.ip().is_loopback() || own.contains(&destination.ip());
     // The reply source is the destination after NAT.
     Some(Flow { destination, to_node, endpoint: end(REPLY, source, SOURCE_PORT)? })
+}
+
+#[cfg(test)]
+#[cfg(feature = "proxy")]
+mod tests {
+    #[test]
+    fn the_table_scales_with_the_cpus() {
+        assert_eq!([1, 16, 128].map(super::table_capacity), [131_072, 524_288, 1_048_576]);
+    }
 }

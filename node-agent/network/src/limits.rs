@@ -130,3 +130,11 @@ pub const CONNTRACK_CLOSE_WAIT_S_MIN: u64 = 3600;
 /// memory, and can be a few thousand.
 #[cfg(feature = "proxy")]
 pub const CONNTRACK_ENTRIES_MIN: u64 = 131_072;
+
+/// Capacity of the conntrack table per CPU, as in kube-proxy.
+#[cfg(feature = "proxy")]
+pub const CONNTRACK_ENTRIES_PER_CPU: u64 = 32_768;
+
+/// Maximum capacity to which the conntrack table is raised, as in kube-proxy.
+#[cfg(feature = "proxy")]
+pub const CONNTRACK_ENTRIES_MAX: u64 = 1 << 20;
