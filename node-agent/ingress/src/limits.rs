@@ -52,7 +52,8 @@ pub const HEADER_ENTRY_BYTES: usize = 128;
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Timeout for receiving a request head. An idle HTTP/2 connection is closed after one or two of these.
-pub const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// Matches the keep-alive timeout of ingress-nginx, which outlasts the 60 s of common load balancers.
+pub const HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// How long an HTTP client may accept no data before its connection is closed. nginx allows one minute.
 pub const SEND_TIMEOUT_MS: u32 = 180_000;
@@ -170,8 +171,8 @@ pub const PASSWORD_BYTES_MAX: usize = 256;
 /// namespace could block all password checks for days.
 pub const BCRYPT_COST_MAX: u32 = 14;
 
-/// Timeout for external authentication.
-pub const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for external authentication, as in ingress-nginx.
+pub const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Maximum bytes drained from an authentication response so that the connection can be reused.
 pub const AUTHENTICATION_BODY_BYTES_MAX: usize = 64 * 1024;

@@ -183,9 +183,9 @@ pub const REGISTRY_CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// tried.
 pub const REGISTRY_DOCUMENT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Idle timeout for a layer download. A caching mirror may fetch the whole layer before sending the first
-/// byte.
-pub const REGISTRY_SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Idle timeout for a layer download, as in containerd. A caching mirror may fetch the whole layer before
+/// sending the first byte.
+pub const REGISTRY_SILENCE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Bytes that a connection must deliver for its interrupted download to be resumed. Bounds the number of
 /// requests for a layer.
