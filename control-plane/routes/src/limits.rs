@@ -39,7 +39,7 @@ pub const AUTHENTICATION_HEADERS_MAX: usize = 100;
 pub const ORIGIN_BYTES_MAX: usize = 320;
 
 /// Maximum aliases per host. Each gets a copy of all the host's rules.
-pub const ALIASES_MAX: usize = 32;
+pub const ALIASES_MAX: usize = 256;
 
 /// Maximum size of a compiled regex in bytes, which allows a few thousand automaton states. The limit is low
 /// because every node compiles the regexes of all namespaces.

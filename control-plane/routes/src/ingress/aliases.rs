@@ -36,20 +36,20 @@ pub(super) fn add(site: &mut Site) {
     let mut seen = HashSet::new();
     let hosts = site.entries.iter().map(|entry| entry.host.clone());
     let hosts: Vec<String> = hosts.filter(|host| !host.is_empty() && seen.insert(host.clone())).collect();
-    let mut names = Vec::new();
-    if let Some(first) = hosts.first() {
-        names.extend(site.settings.aliases.iter().map(|name| (name.clone(), Alias::Of(first.clone()))));
-    }
-    for host in hosts.iter().filter(|host| site.settings.redirects_www && !host.starts_with('*')) {
-        let other = host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
-        names.push((other, Alias::RedirectTo(host.clone())));
-    }
-    for (host, alias) in names {
-        let (Alias::Of(main) | Alias::RedirectTo(main)) = &alias;
+    let entry = |main: &String, alias: fn(String) -> Alias| {
         let to = RedirectTarget::Parts { scheme: None, host: Some(main.clone()), port: None, path: None };
         let behavior = Behavior { redirect: Some(Redirect { code: 308, to }), ..Behavior::default() };
         let rule = Rule::new(&site.owner, Path::prefix("/"), Shares::default(), &Arc::new(behavior));
-        site.entries.push(Entry { host, path: None, rule, alias: Some(alias) });
+        Entry { host: String::new(), path: None, rule, alias: Some(alias(main.clone())) }
+    };
+    if let Some(first) = hosts.first() {
+        let shared = entry(first, Alias::Of);
+        let named = |name: &String| Entry { host: name.clone(), ..shared.clone() };
+        site.entries.extend(site.settings.aliases.iter().map(named));
+    }
+    for host in hosts.iter().filter(|host| site.settings.redirects_www && !host.starts_with('*')) {
+        let other = host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), str::to_owned);
+        site.entries.push(Entry { host: other, ..entry(host, Alias::RedirectTo) });
     }
 }
 
