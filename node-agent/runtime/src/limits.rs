@@ -229,11 +229,10 @@ pub const LAYER_ORIGINS_MAX: usize = 16;
 pub const LAYERS_AT_ONCE_MAX: usize = 3;
 
 /// Maximum ratio of a layer's unpacked size to its compressed size. Binaries and text compress 3 to 10 times,
-/// so a higher ratio indicates an attack or a large file of zeros.
+/// so a higher ratio indicates an attack. Long runs of zeros do not count.
 pub const LAYER_EXPANSION_MAX: u64 = 100;
 
-/// Unpacked size, in bytes, up to which the expansion ratio is not enforced. A file of zeros of this size is
-/// harmless.
+/// Unpacked size, in bytes, up to which the expansion ratio is not enforced.
 pub const LAYER_BYTES_ALWAYS: u64 = 256 << 20;
 
 /// CPU time that unpacking any layer may use. A large layer also gets the time that it needs at

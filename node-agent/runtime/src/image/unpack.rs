@@ -11,7 +11,7 @@
 use std::cell::{Cell, RefCell};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
@@ -30,12 +30,15 @@ use crate::sys::files::{fd_path, remove_tree};
 /// Number of bytes read to detect the compression format.
 const MAGIC_BYTES: usize = 4;
 
+/// Files are copied in chunks of this size. A chunk that equals this one is left as a hole.
+static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+
 /// The result of unpacking a layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unpacked {
     /// `sha256:...` of the uncompressed archive.
     pub diff_id: String,
-    /// Size of the uncompressed archive, in bytes.
+    /// Size of the uncompressed archive without the zeros that became holes, in bytes.
     pub bytes: u64,
     /// Parent directories that have no entry of their own in the archive.
     pub implicit: ImplicitDirectories,
@@ -73,7 +76,7 @@ fn unpack_within(archive: impl Read, directory: &Path, cpu_time: Duration) -> Re
     io::copy(&mut reader, &mut io::sink()).map_err(failed)?;
     Ok(Unpacked {
         diff_id: format!("sha256:{:x}", reader.hash.finalize()),
-        bytes: reader.bytes,
+        bytes: reader.bytes - budget.skipped.get(),
         implicit: layer.implicit.take(),
     })
 }
@@ -107,6 +110,8 @@ struct Budget {
     packed: Cell<u64>,
     /// Bytes written to files, including holes in sparse files.
     written: Cell<u64>,
+    /// Zero bytes of the uncompressed archive that were not written.
+    skipped: Cell<u64>,
     entries: Cell<u64>,
     /// Bytes read of the next entry's headers, or `None` within an entry.
     header_bytes: Cell<Option<usize>>,
@@ -159,15 +164,27 @@ impl Budget {
         Err(refused(format!("the layer unpacks to more than {} times its size", limits::LAYER_EXPANSION_MAX)))
     }
 
-    fn copy(&self, from: &mut impl Read, to: &mut File) -> io::Result<()> {
-        let mut buffer = vec![0; 64 << 10];
+    /// Copies a file's content. Runs of zeros take no space, so they do not count as expansion. Images have
+    /// gigabytes of them in `/var/log/lastlog` or in preallocated database files.
+    fn copy(&self, from: &mut Entry<'_, impl Read>, to: &mut File) -> io::Result<()> {
+        // The holes of a sparse entry are not bytes of the archive.
+        let may_skip = from.header().entry_type() != EntryType::GNUSparse;
+        let mut chunk = Vec::with_capacity(ZEROS.len());
         loop {
-            let count = from.read(&mut buffer)?;
+            chunk.clear();
+            let count = from.by_ref().take(ZEROS.len() as u64).read_to_end(&mut chunk)? as u64;
             if count == 0 {
                 return Ok(());
             }
-            self.charge(count as u64)?;
-            to.write_all(&buffer[..count])?;
+            if may_skip && chunk[..] == ZEROS[..] {
+                self.check_time()?;
+                self.skipped.set(self.skipped.get() + count);
+                let end = to.seek(SeekFrom::Current(count.cast_signed()))?;
+                to.set_len(end)?;
+            } else {
+                self.charge(count)?;
+                to.write_all(&chunk)?;
+            }
         }
     }
 }
@@ -228,7 +245,7 @@ impl<R: Read> Read for Hashing<'_, R> {
         let count = self.inner.read(buffer)?;
         self.hash.update(&buffer[..count]);
         self.bytes += count as u64;
-        self.budget.check(self.bytes)?;
+        self.budget.check(self.bytes - self.budget.skipped.get())?;
         let headers = &self.budget.header_bytes;
         headers.set(headers.get().map(|bytes| bytes + count));
         if headers.get() > Some(limits::LAYER_HEADER_BYTES_MAX) {

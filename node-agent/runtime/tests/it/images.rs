@@ -228,17 +228,17 @@ fn a_small_archive_cannot_fill_the_disk() {
         return;
     }
     let mut header = tar::Header::new_gnu();
-    header.set_path("zeros").unwrap();
+    header.set_path("ones").unwrap();
     header.set_size(2 << 30);
     header.set_cksum();
-    let zeros = header.as_bytes().chain(std::io::repeat(0)).take(1 << 30);
+    let ones = header.as_bytes().chain(std::io::repeat(1)).take(1 << 30);
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    std::io::copy(&mut { zeros }, &mut gzip).unwrap();
+    std::io::copy(&mut { ones }, &mut gzip).unwrap();
     let directory = tempfile::tempdir().unwrap();
     let error = unpack::unpack(&gzip.finish().unwrap()[..], directory.path()).unwrap_err();
     let causes = format!("{error:?}");
     assert!(causes.contains("unpacks to more than"), "{causes}");
-    let written = directory.path().join("zeros").metadata().unwrap().len();
+    let written = directory.path().join("ones").metadata().unwrap().len();
     assert!(written < 1 << 30, "{written} bytes were written");
 }
 
@@ -430,6 +430,20 @@ fn an_imported_multi_platform_image_is_found_by_both_digests() {
     for name in ["example.com/app:1", &by_index, &by_manifest] {
         assert_eq!(store.find(name).unwrap().digests, BTreeSet::from([by_index.clone()]));
     }
+}
+
+#[test]
+fn runs_of_zeros_become_holes() {
+    if !is_root() {
+        return;
+    }
+    let content = format!("x{0}y{0}", "\0".repeat((1 << 20) - 1));
+    let directory = tempfile::tempdir().unwrap();
+    let layer = tar_of(&[("lastlog", tar::EntryType::Regular, &content)]);
+    let unpacked = unpack::unpack(&layer[..], directory.path()).unwrap();
+    let path = directory.path().join("lastlog");
+    assert!(std::fs::read(&path).unwrap() == content.as_bytes());
+    assert!(unpacked.bytes < 256 << 10 && path.metadata().unwrap().blocks() * 512 < 1 << 20);
 }
 
 #[test]

@@ -94,7 +94,7 @@ impl Store {
             || !diff_ids.iter().all(|id| is_digest(id))
         {
             return Err(Error::Image(format!(
-                "image has {} layers or malformed layer digests",
+                "image has {} layers (the limit is {IMAGE_LAYERS_MAX}) or malformed layer digests",
                 diff_ids.len()
             )));
         }

@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use super::pods::{container, pod, run};
 
-/// This many zero bytes compress to a few hundred kilobytes.
-const ZEROS: usize = 300 << 20;
+/// This many equal bytes compress to a few hundred kilobytes.
+const BOMB_BYTES: usize = 300 << 20;
 
 /// Imports an image that contains a single file into all nodes.
 fn import(cluster: &Cluster, name: &str, path: &str, content: Vec<u8>) -> anyhow::Result<Output> {
@@ -31,16 +31,18 @@ fn used_bytes(cluster: &Cluster) -> anyhow::Result<u64> {
     Ok(String::from_utf8(du.stdout)?.split('\t').next().unwrap_or_default().parse()?)
 }
 
-/// A decompression bomb is rejected and leaves nothing on disk.
+/// A decompression bomb is rejected and leaves nothing on disk. Zeros take no space, so they are accepted.
 pub fn a_decompression_bomb_is_rejected(cluster: &Cluster) -> anyhow::Result<()> {
     let small = import(cluster, "small", "zeros", vec![0; 1 << 20])?;
     ensure!(small.status.success(), "{}", String::from_utf8_lossy(&small.stderr));
     let before = used_bytes(cluster)?;
-    let output = import(cluster, "bomb", "zeros", vec![0; ZEROS])?;
+    let output = import(cluster, "bomb", "ones", vec![1; BOMB_BYTES])?;
     let printed = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(!output.status.success() && printed.contains("times its size"), "it was taken: {printed}");
     let used = used_bytes(cluster)?.saturating_sub(before);
-    ensure!(used < ZEROS as u64 / 2, "{used} bytes are used");
+    ensure!(used < BOMB_BYTES as u64 / 2, "{used} bytes are used");
+    let sparse = import(cluster, "sparse", "zeros", vec![0; BOMB_BYTES])?;
+    ensure!(sparse.status.success(), "{}", String::from_utf8_lossy(&sparse.stderr));
     Ok(())
 }
 
