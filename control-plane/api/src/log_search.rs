@@ -10,15 +10,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Invalid,
-    pattern::{Budget, Regex},
+    pattern::{self, Budget, Regex},
 };
 
 /// Maximum lines per page, chosen so that a browser can render a page quickly.
 pub const PAGE_LINES_MAX: usize = 5_000;
 /// Maximum JSON size of a page's lines. A single line may exceed it.
 pub const PAGE_BYTES_MAX: usize = 2 << 20;
-/// Maximum size of a compiled `grep` expression.
-const PATTERN_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a compiled `grep` expression. It fits `.{1000}`.
+const PATTERN_BYTES_MAX: usize = 2 << 20;
 /// Maximum length of a `grep` expression whose literals are searched for separately, which is faster.
 const PREFILTER_BYTES_MAX: usize = 256;
 /// Size in bytes of a log line serialized as JSON, excluding its string values.
@@ -38,7 +38,7 @@ pub struct Search {
     pub selector: String,
     /// Name of the container.
     pub container: String,
-    /// A regular expression that lines must match.
+    /// A regular expression in Go's syntax that lines must match.
     pub grep: String,
     /// Return only lines after this position.
     pub after: Option<Position>,
@@ -56,7 +56,8 @@ pub struct Search {
 impl Search {
     /// Compiles `grep`.
     pub fn pattern(&self) -> Result<Regex, Invalid> {
-        Budget::new(PATTERN_BYTES_MAX, usize::MAX).build(&self.grep, self.grep.len() <= PREFILTER_BYTES_MAX)
+        let mut budget = Budget::new(PATTERN_BYTES_MAX, usize::MAX);
+        pattern::compile_with(&self.grep, &mut budget, self.grep.len() <= PREFILTER_BYTES_MAX)
     }
 }
 
@@ -264,6 +265,14 @@ mod tests {
     fn a_pattern_that_ignores_case_has_few_wide_classes() {
         let compiles = |grep: String| Search { grep, ..Search::default() }.pattern().is_ok();
         assert!(compiles(format!("(?i)größe{}", "[a-f]".repeat(99))));
-        assert!(!compiles(format!("(?i){}", r"\p{Any}".repeat(4))));
+        assert!(!compiles(format!("(?i){}", r"\p{Any}".repeat(8))));
+    }
+
+    #[test]
+    fn long_repetitions_are_accepted() {
+        for grep in [r"\w{32}", r"(?i)\b\w{256}", r"\S{64}", ".{1000}"] {
+            let pattern = Search { grep: grep.into(), ..Search::default() }.pattern().expect(grep);
+            assert!(pattern.is_match(&"a".repeat(1000)), "{grep}");
+        }
     }
 }

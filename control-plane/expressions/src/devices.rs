@@ -170,6 +170,7 @@ mod tests {
         for (text, expect) in [
             ("device.driver == 'gpu.example.com' && !device.allowMultipleAllocations", true),
             ("device.attributes['gpu.example.com'].model.matches('^a[0-9]+$')", true),
+            ("device.driver.matches('^.{1,253}$')", true),
             ("device.attributes['gpu.example.com'].healthy", true),
             ("device.attributes['gpu.example.com'].firmware.isGreaterThan(semver('1.9.0'))", true),
             ("device.attributes['example.com'].numa == 0", false),

@@ -3,7 +3,10 @@
 use api::pattern;
 
 use crate::library::MUTATIONS_ONLY;
-use crate::limits::{PATTERN_BYTES_MAX, PATTERNS_COST_MAX, SMALL_PATTERN_BYTES_MAX};
+use crate::limits::{
+    CONSTANT_PATTERN_BYTES_MAX, PATTERN_BYTES_MAX, PATTERNS_COST_MAX, SMALL_CONSTANT_PATTERN_BYTES_MAX,
+    SMALL_PATTERN_BYTES_MAX,
+};
 use crate::syntax::Macros;
 use crate::types::Type;
 
@@ -62,7 +65,10 @@ impl Environment {
 
     /// Returns the budget for one expression's constant patterns.
     pub(crate) fn pattern_budget(&self) -> pattern::Budget {
-        let budget = pattern::Budget::new(self.pattern_bytes_max(), PATTERNS_COST_MAX);
+        let bytes_max =
+            if self.small_patterns { SMALL_CONSTANT_PATTERN_BYTES_MAX } else { CONSTANT_PATTERN_BYTES_MAX };
+        let budget = pattern::Budget::new(self.pattern_bytes_max(), PATTERNS_COST_MAX)
+            .with_automaton_bytes_max(bytes_max);
         if self.is_stored { budget.for_stored() } else { budget }
     }
 

@@ -36,12 +36,18 @@ pub const STEP_WORK: usize = 8;
 pub const TIME_BYTES_MAX: usize = 1024;
 /// Maximum nesting depth of lists, maps and optionals built by an expression.
 pub const VALUE_DEPTH_MAX: u16 = 250;
-/// Maximum constant regular expressions per expression. Each may use 2 MiB.
+/// Maximum constant regular expressions per expression.
 pub const PATTERNS_MAX: usize = 64;
-/// Maximum compiled size of a regular expression, enough for dozens of repetitions of a Unicode class.
+/// Maximum compiled size of a computed regular expression, enough for dozens of repetitions of a Unicode class.
+/// The limit on parsing a pattern, constant or computed, is derived from it.
 pub const PATTERN_BYTES_MAX: usize = 2 << 20;
 /// Like [`PATTERN_BYTES_MAX`], for device selectors, which tenants write.
 pub const SMALL_PATTERN_BYTES_MAX: usize = 128 << 10;
+/// Maximum compiled size of a constant regular expression, the same as for a `pattern` in a CRD schema.
+/// `[\p{L}\p{N}]{1,256}` takes 13 MB.
+pub const CONSTANT_PATTERN_BYTES_MAX: usize = 32 << 20;
+/// Like [`CONSTANT_PATTERN_BYTES_MAX`], for device selectors. It fits `.{1,253}`, and attributes are shorter.
+pub const SMALL_CONSTANT_PATTERN_BYTES_MAX: usize = 512 << 10;
 /// Maximum compilation cost of an expression's constant patterns, or of the patterns computed under one
 /// [`Budget`](crate::Budget). It allows thousands of typical patterns. See [`api::pattern::Budget`].
 pub const PATTERNS_COST_MAX: usize = 64 << 20;

@@ -48,6 +48,13 @@ impl Budget {
         Self { automaton_bytes_max, syntax_cost_max, total_max, spent: 0 }
     }
 
+    /// Sets the size limit without changing the limit on parsing. A repeated Unicode class, which takes one
+    /// instruction per copy in Go, is cheap to parse but compiles to a large automaton.
+    #[must_use]
+    pub fn with_automaton_bytes_max(self, automaton_bytes_max: usize) -> Self {
+        Self { automaton_bytes_max, ..self }
+    }
+
     /// Keeps only the size limit, so that an object that was accepted under other limits keeps working.
     #[must_use]
     pub fn for_stored(self) -> Self {

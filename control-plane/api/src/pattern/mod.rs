@@ -27,6 +27,11 @@ const REPETITIONS_MAX: u32 = 1_000;
 
 /// Compiles a pattern with Go semantics and charges its cost to `budget`. Common errors use Go's wording.
 pub fn compile(pattern: &str, budget: &mut Budget) -> Result<Regex, Invalid> {
+    compile_with(pattern, budget, false)
+}
+
+/// Like [`compile`]. See [`Budget::build`] for `prefilter`.
+pub(crate) fn compile_with(pattern: &str, budget: &mut Budget, prefilter: bool) -> Result<Regex, Invalid> {
     let invalid = |why: &str| Invalid(format!("error parsing regexp: {why}"));
     if pattern.len() > TEXT_BYTES_MAX {
         return Err(invalid(TOO_LARGE));
@@ -36,7 +41,7 @@ pub fn compile(pattern: &str, budget: &mut Budget) -> Result<Regex, Invalid> {
     if let Some(fault) = repetition_fault(pattern) {
         return Err(invalid(&fault));
     }
-    budget.build(&translate(pattern), false).map_err(|Invalid(why)| {
+    budget.build(&translate(pattern), prefilter).map_err(|Invalid(why)| {
         let why = GO_MESSAGES.iter().find(|(ours, _)| *ours == why).map_or(why.as_str(), |(_, gos)| gos);
         invalid(&format!("{why}: `{pattern}`"))
     })
@@ -78,7 +83,8 @@ const CLASSES: [(char, &str, &str); 6] = [
     ('S', r"[^\t\n\f\r ]", r"[^\t\n\f\r ]"),
 ];
 
-fn translate(pattern: &str) -> String {
+/// Rewrites a Go pattern in the syntax of the `regex` crate. Use [`compile`] for untrusted patterns.
+pub fn translate(pattern: &str) -> String {
     let mut translated = String::with_capacity(pattern.len() + 16);
     let mut rest = pattern;
     let mut in_class = false;

@@ -335,3 +335,11 @@ fn only_a_stored_constant_pattern_may_compile_slowly() {
     assert!(causes(constant).is_empty());
     assert!(causes(schema("self.matches(self)"))[0].message.contains("expression too large"));
 }
+
+#[test]
+fn a_constant_pattern_may_repeat_a_unicode_class() {
+    let rules = json!([{"rule": r"self.matches(r'^[\p{L}\p{N}]{1,128}$')"}]);
+    let schema = json!({"type": "object", "properties": {
+        "a": {"type": "string", "maxLength": 128, "x-kubernetes-validations": rules}}});
+    assert!(Rules::compile(&schema).is_ok());
+}

@@ -140,7 +140,7 @@ impl Registries {
             if let Some(wrong) = mirror.endpoint.iter().find(|text| api_root(text).is_none()) {
                 return Err(Error::Invalid(format!("the endpoint {wrong:?} is not an HTTP or HTTPS URL")));
             }
-            if let Some(error) = mirror.rewrite.keys().find_map(|pattern| Regex::new(pattern).err()) {
+            if let Some(error) = mirror.rewrite.keys().find_map(|pattern| compile(pattern).err()) {
                 return Err(Error::Invalid(error.to_string()));
             }
         }
@@ -190,11 +190,16 @@ impl Mirror {
     /// Applies the first matching rewrite rule, in lexical order.
     fn rewritten(&self, repository: &str) -> String {
         let rewritten = self.rewrite.iter().find_map(|(pattern, replacement)| {
-            let pattern = Regex::new(pattern).ok().filter(|pattern| pattern.is_match(repository))?;
+            let pattern = compile(pattern).ok().filter(|pattern| pattern.is_match(repository))?;
             Some(pattern.replace_all(repository, replacement.as_str()).into_owned())
         });
         rewritten.unwrap_or_else(|| repository.to_string())
     }
+}
+
+/// Compiles a rewrite rule, which has Go's syntax, as in k3s.
+fn compile(pattern: &str) -> std::result::Result<Regex, regex::Error> {
+    Regex::new(&api::pattern::translate(pattern))
 }
 
 impl Auth {
@@ -256,7 +261,7 @@ mod tests {
 mirrors:
   docker.io:
     endpoint: ["https://hub.example:5000", "http://plain.example/v2/hub/"]
-    rewrite: {"^library/(.*)": "official/$1"}
+    rewrite: {"^library/(.*)": "official/$1", '^\w{255}$': long}
   own.example:
     endpoint: [own.example]
   direct.example:
