@@ -381,8 +381,15 @@ pub const TOKEN_TTL_S_MIN: i64 = 600;
 /// Default lifetime of a requested token in seconds, as upstream.
 pub const TOKEN_TTL_S_DEFAULT: i64 = 3600;
 
-/// Maximum lifetime of a requested token in seconds: one day, so that a stolen token expires soon.
-pub const TOKEN_TTL_S_MAX: i64 = 24 * 3600;
+/// Maximum lifetime of a requested token in seconds, as upstream.
+pub const TOKEN_TTL_S_MAX: i64 = 1 << 32;
+
+/// The lifetime in seconds of the token that admission mounts in pods. As upstream, it marks a token for
+/// extension to [`TOKEN_TTL_S_EXTENDED`].
+pub const TOKEN_TTL_S_MOUNTED: i64 = 3607;
+
+/// The actual lifetime of a pod's default token in seconds, for applications that never reload it, as upstream.
+pub const TOKEN_TTL_S_EXTENDED: i64 = 365 * 24 * 3600;
 
 /// Maximum size of a bearer token. Longer tokens are rejected.
 pub const TOKEN_BYTES_MAX: usize = 16 * 1024;

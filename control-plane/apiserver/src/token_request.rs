@@ -73,18 +73,23 @@ pub async fn issue(
     }
     let audiences = audiences(&spec, issuer);
     let now = jiff::Timestamp::now().as_second();
+    let is_extended = pod.is_some()
+        && ttl_s == limits::TOKEN_TTL_S_MOUNTED
+        && audiences.iter().all(|audience| issuer.audiences().contains(audience));
+    about.warnafter = is_extended.then_some(now + ttl_s);
     let claims = Claims {
         iss: issuer.name().into(),
         sub: identity::service_account_user(namespace, name),
         aud: audiences.clone(),
-        exp: now + ttl_s,
+        exp: now + if is_extended { limits::TOKEN_TTL_S_EXTENDED } else { ttl_s },
         iat: now,
         nbf: now,
         jti: uuid::Uuid::new_v4().to_string(),
         kubernetes: about,
     };
     let token = issuer.sign(&claims).map_err(|e| Status::internal(format!("signing a token: {e}")))?;
-    let expires = jiff::Timestamp::from_second(claims.exp).map_err(Status::internal)?;
+    // Report the requested lifetime, so that nodes renew an extended token as often as any other.
+    let expires = jiff::Timestamp::from_second(now + ttl_s).map_err(Status::internal)?;
     let response = json!({
         "kind": "TokenRequest",
         "apiVersion": "authentication.k8s.io/v1",
@@ -161,15 +166,15 @@ async fn for_secret(
 fn lifetime_s(name: &str, spec: &Value) -> Result<i64, Status> {
     let requested =
         spec.get("expirationSeconds").and_then(Value::as_i64).unwrap_or(limits::TOKEN_TTL_S_DEFAULT);
-    if requested < limits::TOKEN_TTL_S_MIN {
-        let cause = Cause::invalid(
-            "spec.expirationSeconds",
-            &json!(requested),
-            "may not specify a duration less than 10 minutes",
-        );
-        return Err(Status::invalid("authentication.k8s.io", "TokenRequest", name, vec![cause]));
-    }
-    Ok(requested.min(limits::TOKEN_TTL_S_MAX))
+    let why = if requested < limits::TOKEN_TTL_S_MIN {
+        "may not specify a duration less than 10 minutes"
+    } else if requested > limits::TOKEN_TTL_S_MAX {
+        "may not specify a duration larger than 2^32 seconds"
+    } else {
+        return Ok(requested);
+    };
+    let cause = Cause::invalid("spec.expirationSeconds", &json!(requested), why);
+    Err(Status::invalid("authentication.k8s.io", "TokenRequest", name, vec![cause]))
 }
 
 fn audiences(spec: &Value, issuer: &Issuer) -> Vec<String> {

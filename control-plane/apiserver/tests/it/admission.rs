@@ -4,6 +4,7 @@ use api::{
     GroupVersionResource, identity,
     objects::{Objects as _, Target},
 };
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use http::Method;
 use serde_json::{Value, json};
 
@@ -205,5 +206,36 @@ async fn token_requests_pass_admission_on_both_transports() {
         assert!(identity::is_internal(user), "a token webhook or a signing request could claim {user}");
         let issued = cluster.as_user(user, &["system:masters"]).await.create(&path, &legacy).await;
         assert!(issued["status"]["expirationTimestamp"].is_null(), "{issued}");
+    }
+}
+
+#[tokio::test]
+async fn tokens_have_the_requested_lifetime_unless_they_are_extended() {
+    const YEAR_S: i64 = 365 * 86_400;
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    create_pod(&mut admin, "p", "n1").await;
+    let path = format!("{ACCOUNTS}/default/token");
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "name": "p"});
+    for (spec, lifetime_s) in [
+        (json!({"expirationSeconds": 10 * YEAR_S}), 10 * YEAR_S),
+        (json!({"expirationSeconds": 3607}), 3607),
+        (json!({"expirationSeconds": 3600, "boundObjectRef": pod}), 3600),
+        (json!({"expirationSeconds": 3607, "boundObjectRef": pod, "audiences": ["vault"]}), 3607),
+        (json!({"expirationSeconds": 3607, "boundObjectRef": pod}), YEAR_S),
+    ] {
+        let status = admin.create(&path, &json!({"spec": spec})).await["status"].take();
+        let payload = status["token"].as_str().unwrap().split('.').nth(1).unwrap();
+        let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).unwrap()).unwrap();
+        let issued = claims["iat"].as_i64().unwrap();
+        let requested = issued + spec["expirationSeconds"].as_i64().unwrap();
+        let reported: jiff::Timestamp = status["expirationTimestamp"].as_str().unwrap().parse().unwrap();
+        assert_eq!(claims["exp"], issued + lifetime_s, "{spec}");
+        assert_eq!(reported.as_second(), requested, "{spec}");
+        let warn_after = claims["kubernetes.io"]["warnafter"].as_i64();
+        assert_eq!(warn_after, (lifetime_s == YEAR_S).then_some(requested), "{spec}");
+    }
+    for seconds in [599, (1_i64 << 32) + 1] {
+        assert_eq!(admin.post(&path, &json!({"spec": {"expirationSeconds": seconds}})).await.code, 422);
     }
 }

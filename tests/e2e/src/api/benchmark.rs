@@ -37,7 +37,7 @@ type CheckResult = anyhow::Result<String>;
 /// The CIS recommendation numbers, a description and the check function.
 type Check = (&'static str, &'static str, fn(&View<'_>) -> CheckResult);
 
-const CHECKS: [Check; 33] = [
+const CHECKS: [Check; 32] = [
     ("1.1.1-1.1.8, 4.1.9-10", "configuration files are owner-only", configurations),
     ("1.1.11, 1.1.12", "store data is owner-only", store_files),
     ("1.1.13, 1.1.14", "the admin kubeconfig is owner-only", kubeconfig),
@@ -61,7 +61,6 @@ const CHECKS: [Check; 33] = [
         refuses_old_tls(view.server.address)
     }),
     ("1.2.27, 1.2.28", "Secrets are encrypted in the store", encryption),
-    ("1.2.30", "tokens expire within a day", lifetime),
     ("1.3.5", "the cluster CA is published to pods", root_ca),
     ("1.3.7, 1.4.2", "controllers and scheduler have no ports of their own", ports),
     ("2.4, 2.5", "store members use mutual TLS", |view| requires_certificate(view, view.listeners.peer)),
@@ -341,23 +340,6 @@ fn encryption(view: &View<'_>) -> CheckResult {
     let writes = key["writes"].as_array().is_some_and(|all| all.iter().any(|kind| kind == "secrets"));
     ensure!(writes && seen["outdated"] == 0, "{seen}");
     Ok("a key writes secrets, and nothing is outdated".into())
-}
-
-fn lifetime(view: &View<'_>) -> CheckResult {
-    let token = token(view, "default")?;
-    let review =
-        json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
-    let reported =
-        view.admin()?.execute("POST /apis/authentication.k8s.io/v1/tokenreviews", &Body::Object(review))?;
-    ensure!(reported.json()["status"]["authenticated"] == true, "{reported:?}");
-    let line = "POST /api/v1/namespaces/default/serviceaccounts/default/token";
-    let ten_years = json!({"spec": {"expirationSeconds": 315_360_000}});
-    let granted = view.admin()?.execute(line, &Body::Object(ten_years))?.json();
-    let ends: jiff::Timestamp =
-        granted["status"]["expirationTimestamp"].as_str().unwrap_or_default().parse()?;
-    let hours = ends.duration_since(jiff::Timestamp::now()).as_hours();
-    ensure!(hours <= 24, "{hours} hours");
-    Ok("ten years requested, one day granted".into())
 }
 
 fn root_ca(view: &View<'_>) -> CheckResult {
