@@ -198,6 +198,13 @@ impl Admitted {
         &self.1
     }
 
+    /// Returns a copy that has no `managedFields`.
+    pub(crate) fn without_managed_fields(&self) -> Self {
+        let mut object = self.0.clone();
+        crate::tree::take(&mut object, &["metadata", "managedFields"]);
+        Self(object, Unparsed { managed_fields: None, spec: self.1.spec.clone() })
+    }
+
     /// Converts the object to its storage version.
     pub(crate) async fn in_version<F: Future<Output = Result<Value, Status>>>(
         self,

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use api::{Status, apply, meta, objects::Target, pointer::Pointer as _, quota::Charge, status::Cause};
+use api::{
+    Reason, Status, apply, meta, objects::Target, pointer::Pointer as _, quota::Charge, status::Cause,
+};
 use bytes::Bytes;
 use serde_json::Value;
 
@@ -332,7 +334,15 @@ impl Write<'_> {
             // Read the leader election Lease only after the webhooks and the wait for the namespace's quotas.
             // Otherwise a delay longer than the Lease renewal interval would make every attempt fail.
             let fence = fence::txn_extras(self.core, self.options.fence.as_ref(), retry).await?;
-            writer.put(key.clone(), expected, &admitted, lease, side.clone().and(fence).and(cost)).await
+            let side = side.clone().and(fence).and(cost);
+            match writer.put(key.clone(), expected, &admitted, lease, side.clone()).await {
+                // `managedFields` repeats every key, which can double an object's size. As upstream, only an
+                // apply fails because of it.
+                Err(why) if why.is(Reason::RequestEntityTooLarge) && !self.applied => {
+                    writer.put(key.clone(), expected, &admitted.without_managed_fields(), lease, side).await
+                }
+                outcome => outcome,
+            }
         };
         if self.options.dry_run
             && self.caller.groups.iter().any(|group| group == api::identity::ADMISSION_PROBES)

@@ -301,3 +301,16 @@ async fn the_heartbeats_of_a_large_cluster_are_written_together() {
     assert_eq!(first, second);
     assert!(first - tick < HEARTBEAT_TICK + HEARTBEAT_TICK / 4);
 }
+
+#[tokio::test]
+async fn managed_fields_are_dropped_if_the_object_is_too_large_with_them() {
+    let world = world().await;
+    let data: serde_json::Value = (0..4_000).map(|at| (format!("{at:0>230}"), "x")).collect();
+    let created = world.create("configmaps", json!({"metadata": {"name": "a"}, "data": data})).await.unwrap();
+    world.create("configmaps", config_map("b", json!({}))).await.unwrap();
+    let patched = world.merge(&at("configmaps", "b"), json!({"data": data})).await.unwrap();
+    for written in [created, patched] {
+        assert!(written["metadata"]["managedFields"].is_null());
+        assert!(written["data"].as_object().unwrap().len() >= 4_000);
+    }
+}
