@@ -40,9 +40,13 @@ pub fn from_slice_with_options<'a, T: Deserialize<'a>>(yaml: &'a [u8], options: 
     serde_saphyr::from_slice_with_options(yaml, options)
 }
 
-/// Tightens the default budget, which lets a few hundred bytes of aliases expand to 64 MiB.
+/// Adjusts the default budget, which lets a few hundred bytes of aliases expand to 64 MiB. Its limits of 64
+/// levels, which protects the stack, and of a million events remain.
 fn bounded(mut options: Options, input_bytes: usize) -> Options {
-    options.budget.get_or_insert_default().max_total_scalar_bytes = 2 * input_bytes + ALIASED_BYTES_MAX;
+    let budget = options.budget.get_or_insert_default();
+    budget.max_total_scalar_bytes = 2 * input_bytes + ALIASED_BYTES_MAX;
+    // This heuristic rejects a document that uses one anchor a hundred times, however small the expansion.
+    budget.enforce_alias_anchor_ratio = false;
     options
 }
 
@@ -76,6 +80,11 @@ mod tests {
         let aliases = |count| format!("- &a {}\n{}", "x".repeat(100_000), "- *a\n".repeat(count));
         assert_eq!(accepted(&aliases(30)), [true; 3]);
         assert_eq!(accepted(&aliases(90)), [false; 3]);
+    }
+
+    #[test]
+    fn an_anchor_may_have_many_aliases() {
+        assert_eq!(accepted(&format!("- &a {{app: web}}\n{}", "- *a\n".repeat(500))), [true; 3]);
     }
 
     #[test]
