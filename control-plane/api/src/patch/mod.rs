@@ -25,16 +25,20 @@ pub fn json(object: &Value, patch: &Value) -> Result<Value, Status> {
     let operations: json_patch::Patch = crate::json::trusted::from_value(patch.clone())
         .and_then(|crate::schema::Tree(patch)| crate::json::trusted::from_value(patch))
         .map_err(|why| Status::bad_request(format!("error decoding patch: {why}")))?;
-    copies_are_bounded(object, &operations)?;
     nesting_is_bounded(&operations)?;
     let mut result = object.clone();
-    let mut copied = 0;
+    let (mut copied_bytes, mut copied_objects) = (0, 0);
     for (index, operation) in operations.0.into_iter().enumerate() {
-        // The limit on bytes is not enough: a small object takes a hundred times its JSON size in memory.
-        if let json_patch::PatchOperation::Copy(copy) = &operation {
-            copied += result.pointer(copy.from.as_str()).map_or(0, count_objects);
-            if copied > DOCUMENT_OBJECTS_MAX {
-                let message = format!("the patch copies more than {DOCUMENT_OBJECTS_MAX} objects");
+        if let json_patch::PatchOperation::Copy(copy) = &operation
+            && let Some(source) = result.pointer(copy.from.as_str())
+        {
+            copied_bytes += source.to_string().len();
+            // The limit on bytes is not enough: a small object takes a hundred times its JSON size in memory.
+            copied_objects += count_objects(source);
+            if copied_bytes > COPIED_BYTES_MAX || copied_objects > DOCUMENT_OBJECTS_MAX {
+                let message = format!(
+                    "the patch copies more than {COPIED_BYTES_MAX} bytes or {DOCUMENT_OBJECTS_MAX} objects"
+                );
                 return Err(Status::failure(Reason::RequestEntityTooLarge, message));
             }
         }
@@ -105,25 +109,6 @@ fn too_deep() -> Status {
 /// (CVE-2019-1002100).
 const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
 
-fn copies_are_bounded(object: &Value, patch: &json_patch::Patch) -> Result<(), Status> {
-    let copies = patch.iter().filter(|op| matches!(op, json_patch::PatchOperation::Copy(_))).count();
-    if copies == 0 {
-        return Ok(());
-    }
-    // Each `copy` operation at most doubles the object's size, so the worst case can be computed without
-    // applying the patch.
-    let size = object.to_string().len() + serde_json::to_string(patch).map_or(0, |text| text.len());
-    let worst =
-        u32::try_from(copies).ok().and_then(|n| 1usize.checked_shl(n)).and_then(|f| size.checked_mul(f));
-    if worst.is_some_and(|bytes| bytes <= COPIED_BYTES_MAX)
-        || copies * size <= COPIED_BYTES_MAX / 8 && copies < 8
-    {
-        return Ok(());
-    }
-    let message = format!("the copy operations of the patch could add more than {COPIED_BYTES_MAX} bytes");
-    Err(Status::failure(Reason::RequestEntityTooLarge, message))
-}
-
 /// Applies an RFC 7396 patch to `object` and returns the result.
 pub fn merge(object: &Value, patch: &Value) -> Result<Value, Status> {
     if !patch.is_object() {
@@ -171,6 +156,8 @@ mod tests {
         assert_eq!(json(&json!({"a": ["x"]}), &bomb).unwrap_err().code, 413);
         let one = json!([{"op": "copy", "from": "/a", "path": "/b"}]);
         assert_eq!(json(&json!({"a": 1}), &one).unwrap(), json!({"a": 1, "b": 1}));
+        let many = Value::Array(vec![one[0].clone(); 40]);
+        json(&json!({"a": 1, "large": "x".repeat(1 << 20)}), &many).unwrap();
     }
 
     #[test]
