@@ -433,11 +433,11 @@ pub const REVIEW_ATTEMPTS_MAX: u32 = 3;
 /// Delay before the first retry of a webhook review. Doubled for the second.
 pub const REVIEW_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Maximum warnings in one response, as upstream.
-pub const WARNINGS_MAX: usize = 50;
+/// Total characters of a response's warnings after which further warnings are omitted, as upstream.
+pub const WARNINGS_CHARS_MAX: usize = 4096;
 
-/// Maximum size of one warning.
-pub const WARNING_BYTES_MAX: usize = 1024;
+/// The length to which each warning is cut if together they exceed [`WARNINGS_CHARS_MAX`], as upstream.
+pub const WARNING_CHARS_TRUNCATED: usize = 256;
 
 /// Interval between availability checks of extension servers, as upstream.
 pub const AVAILABILITY_PERIOD: Duration = Duration::from_secs(30);

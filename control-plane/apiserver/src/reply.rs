@@ -123,11 +123,19 @@ fn assemble(code: u16, content_type: &'static str, body: Body) -> Response {
 
 /// Adds RFC 7234 `Warning` headers: code 299, no agent, quoted text.
 pub fn warn(response: &mut Response, warnings: &[String]) {
-    for warning in warnings.iter().take(crate::limits::WARNINGS_MAX) {
+    use crate::limits::{WARNING_CHARS_TRUNCATED, WARNINGS_CHARS_MAX};
+    let total: usize = warnings.iter().map(|warning| warning.chars().count()).sum();
+    let chars_max = if total > WARNINGS_CHARS_MAX { WARNING_CHARS_TRUNCATED } else { total };
+    let mut written = 0;
+    for warning in warnings {
+        if written >= WARNINGS_CHARS_MAX {
+            break;
+        }
+        written += warning.chars().take(chars_max).count();
         let quoted: String = warning
             .chars()
             .filter(|c| !c.is_control())
-            .take(crate::limits::WARNING_BYTES_MAX)
+            .take(chars_max)
             .flat_map(|c| if matches!(c, '"' | '\\') { vec!['\\', c] } else { vec![c] })
             .collect();
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{quoted}\"").as_bytes()) {
@@ -145,6 +153,17 @@ mod tests {
         let mut response = empty(200);
         warn(&mut response, &["unknown field \"a\\b\"\n".into()]);
         assert_eq!(response.headers()[header::WARNING], r#"299 - "unknown field \"a\\b\"""#);
+    }
+
+    #[test]
+    fn warnings_are_cut_only_if_they_are_too_long_together() {
+        for (count, chars, expected) in [(1, 4096, (1, 4096)), (2, 4096, (2, 256)), (100, 64, (64, 64))] {
+            let mut response = empty(200);
+            warn(&mut response, &vec!["x".repeat(chars); count]);
+            let headers = response.headers();
+            let length = headers[header::WARNING].len() - r#"299 - """#.len();
+            assert_eq!((headers.get_all(header::WARNING).iter().count(), length), expected);
+        }
     }
 
     #[test]
