@@ -391,9 +391,6 @@ pub const TOKEN_TTL_S_MOUNTED: i64 = 3607;
 /// The actual lifetime of a pod's default token in seconds, for applications that never reload it, as upstream.
 pub const TOKEN_TTL_S_EXTENDED: i64 = 365 * 24 * 3600;
 
-/// Maximum size of a bearer token. Longer tokens are rejected.
-pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
-
 /// Polling interval for changes to the authentication and authorization configuration files, as upstream.
 pub const CONFIG_RELOAD_PERIOD: Duration = Duration::from_secs(60);
 
@@ -411,6 +408,10 @@ pub const ISSUER_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// cluster.
 pub const CHECKED_TOKENS_MAX: usize = 8192;
 
+/// Maximum memory for the audiences of a cached token. They are the only claim whose size the requester
+/// chooses. A token with more is verified on every use.
+pub const CHECKED_AUDIENCES_BYTES_MAX: usize = 4096;
+
 /// Timeout for one token webhook review, including retries.
 pub const TOKEN_WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -424,8 +425,9 @@ pub const REVIEW_TTL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Cache capacity per token or authorization webhook. Matches upstream's authorization cache.
 pub const REVIEW_CACHE_ENTRIES_MAX: usize = 8192;
 
-/// Maximum size of a token or authorization webhook response. Fits a user with a few thousand groups.
-pub const REVIEW_RESPONSE_BYTES_MAX: usize = 256 * 1024;
+/// Maximum size of a token or authorization webhook response. Fits a user with a few thousand groups, even
+/// if the webhook repeats the request.
+pub const REVIEW_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Maximum attempts per token or authorization webhook review.
 pub const REVIEW_ATTEMPTS_MAX: u32 = 3;
@@ -466,7 +468,8 @@ pub const DISCOVERY_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// and to the body. The total stays below 30 s, after which Kontiki's client considers this server failed.
 pub const AGGREGATED_TIMEOUT: Duration = Duration::from_secs(14);
 
-/// Maximum size of an aggregated API server's response to a gRPC call: a page of 500 objects of 64 KiB.
+/// Maximum size of an aggregated API server's response or watch event in a gRPC call: a page of 500 objects of
+/// 64 KiB.
 pub const AGGREGATED_BODY_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Interval between synthetic bookmarks on a gRPC watch of an aggregated resource. Matches that of stored
@@ -484,8 +487,8 @@ pub const GRPC_REFLECTION_BYTES_MAX: usize = 4096;
 pub const REAUTHENTICATION_PERIOD: Duration = Duration::from_secs(60);
 
 /// Maximum size of an extension server's response that is relayed to a plugin. This fits the metrics of
-/// 10,000 pods.
-pub const EXTENSION_RESPONSE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// 75,000 pods, and is the largest gRPC message that the client accepts.
+pub const EXTENSION_RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Cache TTL of a node's resource usage. Autoscalers poll every 15 s, so they get fresh values each time.
 pub const USAGE_AGE_MAX: Duration = Duration::from_secs(10);

@@ -30,7 +30,7 @@ use registry::{Caller, Registry};
 use sha2::{Digest, Sha256};
 
 use self::{revocation::Revocations, token::cache::ValidatedToken};
-use crate::{deadline::retry_later, limits};
+use crate::deadline::retry_later;
 
 /// The group of all authenticated users.
 pub const AUTHENTICATED: &str = "system:authenticated";
@@ -253,14 +253,13 @@ impl Authenticator {
             return known;
         }
         if known.is_err()
-            && token.len() <= limits::TOKEN_BYTES_MAX
             && let Some(custom) = self.custom.get()
             && let Some(requester) = Box::pin(custom::review(&**custom, token)).await?
         {
             return Ok((requester, self.own_audiences(audiences)?));
         }
         match (known, &self.webhook) {
-            (Err(_), Some(webhook)) if token.len() <= limits::TOKEN_BYTES_MAX => {
+            (Err(_), Some(webhook)) => {
                 let own = self.issuer.as_ref().map_or(&[][..], |issuer| issuer.audiences());
                 Box::pin(webhook.review(token, audiences, own)).await
             }
@@ -274,9 +273,6 @@ impl Authenticator {
         token: &str,
         audiences: &[String],
     ) -> Result<(Identity, Vec<String>), token::TokenError> {
-        if token.len() > limits::TOKEN_BYTES_MAX {
-            return Err(token::TokenError::Malformed);
-        }
         let digest = digest(token);
         if let Some(requester) = self.tokens.find(&digest) {
             return Ok((requester, self.own_audiences(audiences)?));

@@ -314,7 +314,7 @@ impl Events {
                 return Some(self.decode(&line));
             }
             self.searched = self.buffer.len();
-            if self.searched > limits::EXTENSION_RESPONSE_BYTES_MAX {
+            if self.searched > limits::AGGREGATED_BODY_BYTES_MAX {
                 return Some(Err(Status::internal("aggregated API server watch event is too large")));
             }
             let tick = futures::future::OptionFuture::from(self.bookmarks.as_mut().map(|ticks| ticks.tick()));

@@ -239,3 +239,16 @@ async fn tokens_have_the_requested_lifetime_unless_they_are_extended() {
         assert_eq!(admin.post(&path, &json!({"spec": {"expirationSeconds": seconds}})).await.code, 422);
     }
 }
+
+#[tokio::test]
+async fn a_large_token_is_accepted() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    admin.create(ACCOUNTS, &named("ServiceAccount", "bot")).await;
+    let audiences = ["x".repeat(32 * 1024)];
+    let request = json!({"spec": {"audiences": audiences}});
+    let issued = admin.create(&format!("{ACCOUNTS}/bot/token"), &request).await;
+    let review = json!({"spec": {"token": issued["status"]["token"], "audiences": audiences}});
+    let reviewed = admin.create("/apis/authentication.k8s.io/v1/tokenreviews", &review).await;
+    assert_eq!(reviewed["status"]["authenticated"], true);
+}

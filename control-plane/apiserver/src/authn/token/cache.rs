@@ -38,8 +38,12 @@ impl Tokens {
         self.0.read().get(digest).filter(|checked| now.as_second() < checked.claims.exp).cloned()
     }
 
-    /// Caches a token, clearing the cache first if it is full.
+    /// Caches a token unless it is very large, clearing the cache first if it is full.
     pub fn insert(&self, digest: Digest, checked: Arc<ValidatedToken>) {
+        let bytes: usize = checked.claims.aud.iter().map(|name| size_of::<String>() + name.len()).sum();
+        if bytes > limits::CHECKED_AUDIENCES_BYTES_MAX {
+            return;
+        }
         let mut tokens = self.0.write();
         if tokens.len() >= limits::CHECKED_TOKENS_MAX {
             // Clearing the whole cache is safe: tokens that are still in use are validated and cached again
@@ -77,6 +81,16 @@ mod tests {
         assert!(tokens.get(&[1; 32], at(99)).is_some());
         assert!(tokens.get(&[1; 32], at(100)).is_none());
         assert!(tokens.get(&[2; 32], at(99)).is_none());
+    }
+
+    #[test]
+    fn a_token_with_large_audiences_is_not_cached() {
+        for aud in [vec!["a".repeat(1 << 20)], vec![String::new(); 1000]] {
+            let (tokens, mut large) = (Tokens::default(), checked(100));
+            Arc::get_mut(&mut large).unwrap().claims.aud = aud;
+            tokens.insert([1; 32], large);
+            assert!(tokens.0.read().is_empty());
+        }
     }
 
     #[test]
