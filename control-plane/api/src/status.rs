@@ -315,9 +315,8 @@ impl Status {
     /// Creates a 422 error with one cause per invalid field. As in Kubernetes, the error names the kind
     /// instead of the resource.
     pub fn invalid(group: &str, kind: &str, name: &str, mut causes: Vec<Cause>) -> Self {
-        /// Maximum number of causes. Keeps the response from being many times larger than the request.
-        const CAUSES_MAX: usize = 1_000;
-        causes.truncate(CAUSES_MAX);
+        // Keep the response from being many times larger than the request.
+        causes.truncate(crate::schema::CAUSES_MAX);
         // Show each distinct cause once in the message, but keep duplicates in the `causes` list.
         let mut seen = BTreeSet::new();
         let shown = causes.iter().map(|c| format!("{}: {}", c.field, c.message));

@@ -254,10 +254,5 @@ fn text_of(path: &Path) -> String {
 }
 
 fn read(path: &Path) -> Result<String, Error> {
-    use std::io::Read as _;
-    let failed = |source| Error::Read { path: path.to_owned(), source };
-    let mut text = String::new();
-    let file = std::fs::File::open(path).map_err(failed)?;
-    file.take(limits::ENCRYPTION_FILE_BYTES_MAX).read_to_string(&mut text).map_err(failed)?;
-    Ok(text)
+    std::fs::read_to_string(path).map_err(|source| Error::Read { path: path.to_owned(), source })
 }
