@@ -14,7 +14,7 @@ use registry::Caller;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use crate::{Builder, Error, limits::START_RETRY, start::progress::Progress, tasks::Tasks};
+use crate::{Builder, Error, start::progress::Progress, tasks::Tasks};
 
 /// A running server, started by a [`Builder`].
 ///
@@ -49,8 +49,9 @@ impl ControlPlane {
     #[boxed]
     pub async fn ready(&self) -> Result<(), Error> {
         let serving = async {
+            let mut backoff = retry::STARTUP.backoff();
             while self.api.ready().await.is_err() {
-                tokio::time::sleep(START_RETRY).await;
+                backoff.wait().await;
             }
         };
         let ready = async {

@@ -2,9 +2,6 @@
 
 use std::time::Duration;
 
-/// Retry delay for startup steps that require a store leader.
-pub(crate) const START_RETRY: Duration = Duration::from_millis(50);
-
 /// Default start timeout. It is longer than [`CRD_TIMEOUT`], so that a stuck CRD installation is reported
 /// with its more specific error.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(300);

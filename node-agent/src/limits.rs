@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use retry::Policy;
+
 /// Default maximum pods per node, as upstream. Fits a /24 pod CIDR with headroom for churn.
 pub const PODS_MAX: u32 = 110;
 /// Maximum number of finished pods that keep their workers, and so are cleaned up as soon as they are deleted.
@@ -11,11 +13,10 @@ pub const FINISHED_WORKERS_MAX: usize = 256;
 pub const RETIREMENT_FLUSH_WAIT: Duration = Duration::from_secs(30);
 /// Delay before rechecking that a pod's network policies are enforced. The check itself blocks for a few
 /// seconds.
-pub const ISOLATION_RETRY: Duration = Duration::from_millis(200);
-/// Delay before the first progress event of an image pull. Doubles after each event.
-pub const PULL_PROGRESS_MIN: Duration = Duration::from_secs(10);
-/// Maximum interval between pull progress events. Matches the refill rate of the per-object event limit.
-pub const PULL_PROGRESS_MAX: Duration = Duration::from_secs(5 * 60);
+pub const ISOLATION_RECHECK: Duration = Duration::from_millis(200);
+/// Intervals between the progress events of an image pull. The maximum matches the refill rate of the
+/// per-object event limit.
+pub const PULL_PROGRESS: Policy = Policy::exact(Duration::from_secs(10), Duration::from_secs(5 * 60));
 /// Maximum concurrent pulls per pod, and per namespace and registry. More would only compete for bandwidth.
 pub const PULLS_MAX: usize = 4;
 /// Maximum total size of the pull secrets that are searched for one image. Matches the Secret size limit.
@@ -44,10 +45,8 @@ pub const CPUS_MAX: u32 = 8_192;
 /// Interval for reconciling container cpusets, as upstream.
 pub const CPU_RECONCILE: Duration = Duration::from_secs(10);
 
-/// Initial backoff before restarting a crashed container.
-pub const RESTART_BACKOFF_MIN: Duration = Duration::from_secs(10);
-/// Maximum backoff before restarting a crashed container.
-pub const RESTART_BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// Backoff for container restarts and image pulls, as upstream.
+pub const RESTART_BACKOFF: Policy = Policy::exact(Duration::from_secs(10), Duration::from_secs(300));
 /// How often to check whether a waiting container's image is now present. Upstream checks about every ten
 /// seconds.
 pub const IMAGE_RECHECK: Duration = Duration::from_secs(5);
@@ -55,10 +54,8 @@ pub const IMAGE_RECHECK: Duration = Duration::from_secs(5);
 pub const PULL_ERROR_SHOWN: Duration = Duration::from_secs(2);
 /// Retry delay after a container could not be configured or created.
 pub const START_RETRY: Duration = Duration::from_secs(5);
-/// Initial backoff for volume setup and sandbox creation.
-pub const SETUP_RETRY_MIN: Duration = Duration::from_millis(500);
-/// Maximum backoff for volume setup and sandbox creation.
-pub const SETUP_RETRY_MAX: Duration = Duration::from_secs(60);
+/// Backoff for volume setup and sandbox creation.
+pub const SETUP_RETRY: Policy = Policy::exact(Duration::from_millis(500), Duration::from_secs(60));
 /// Resync interval of a pod, independent of events.
 pub const POD_RESYNC: Duration = Duration::from_secs(60);
 /// Resync interval of a pod in steady state. Runtime changes are detected by relisting instead.
@@ -72,6 +69,8 @@ pub const NODE_CHANGE_PAUSE: Duration = Duration::from_millis(100);
 pub const REPLACEMENT_UNREPORTED: Duration = Duration::from_secs(1);
 /// How long a restored pod waits beyond the grace period of a removed pod, which may be impossible to kill.
 pub const REPLACEMENT_KILL_WAIT: Duration = Duration::from_secs(60);
+/// Poll interval during that wait.
+pub const REPLACEMENT_POLL: Duration = Duration::from_secs(1);
 /// Retry delay after a failed runtime query.
 pub const OBSERVE_RETRY: Duration = Duration::from_secs(1);
 /// Backward clock jumps up to this size are ignored and only lengthen waits.
@@ -103,10 +102,6 @@ pub const STATUS_HOLD: Duration = Duration::from_millis(500);
 /// How long Events are buffered for batching. A starting pod whose image is already present emits three
 /// Events within this time.
 pub const EVENT_LINGER: Duration = Duration::from_millis(250);
-/// Initial backoff after a failed status write.
-pub const STATUS_RETRY_MIN: Duration = Duration::from_millis(200);
-/// Maximum backoff after a failed status write.
-pub const STATUS_RETRY_MAX: Duration = Duration::from_secs(10);
 /// Initial backoff for deleting a terminated pod from the API.
 pub const DELETE_RETRY: Duration = Duration::from_secs(1);
 /// Maximum backoff for deleting a terminated pod from the API. Short, because a StatefulSet cannot create the
@@ -164,10 +159,6 @@ pub const CSI_TIMEOUT: Duration = Duration::from_secs(120);
 pub const DRIVER_WAIT: Duration = Duration::from_secs(10);
 /// How long a starting pod waits for a volume attachment before reporting a failure, as upstream.
 pub const ATTACH_WAIT: Duration = Duration::from_secs(123);
-/// Initial poll interval for a volume attachment.
-pub const ATTACH_CHECK_MIN: Duration = Duration::from_millis(100);
-/// Maximum poll interval for a volume attachment.
-pub const ATTACH_CHECK_MAX: Duration = Duration::from_secs(5);
 /// How often to check whether a CSIDriver has set `nodeAllocatableUpdatePeriodSeconds`. Equals the shortest
 /// period that the API allows.
 pub const DRIVER_PERIOD_CHECK: Duration = Duration::from_secs(10);
@@ -184,10 +175,8 @@ pub const PLUGINS_MAX: usize = 256;
 pub const PLUGINS_DEPTH_MAX: usize = 4;
 /// Timeout for plugin registration calls, as upstream.
 pub const PLUGIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Initial backoff after a failed plugin registration.
-pub const PLUGIN_RETRY_MIN: Duration = Duration::from_millis(500);
-/// Maximum backoff after a failed plugin registration.
-pub const PLUGIN_RETRY_MAX: Duration = Duration::from_secs(122);
+/// Backoff after a failed plugin registration, as upstream.
+pub const PLUGIN_RETRY: Policy = Policy::exact(Duration::from_millis(500), Duration::from_secs(122));
 
 /// Timeout for a device plugin call. Matches upstream's `PreStartContainer` timeout.
 pub const DEVICE_PLUGIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -357,7 +346,7 @@ pub const DISK_PERCENT_WITHOUT_API: u64 = 5;
 pub const EVICTION_GRACE_S: i64 = 1;
 /// If the agent is still running after this long, a node shutdown is considered canceled. Also the retry
 /// delay for systemd errors.
-pub const SHUTDOWN_RETRY: Duration = Duration::from_secs(30);
+pub const SHUTDOWN_RECHECK: Duration = Duration::from_secs(30);
 /// How long pods keep serving after a node shutdown makes them unready. Proxies usually need under a second.
 pub const SHUTDOWN_ENDPOINTS_DELAY_MAX: Duration = Duration::from_secs(3);
 /// How long a node shutdown waits to write the final pod statuses. Short, because the servers may be down.

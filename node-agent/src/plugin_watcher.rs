@@ -9,7 +9,6 @@ use std::{
     os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use client::error::chain;
@@ -65,11 +64,11 @@ struct Plugin {
 
 #[derive(Clone, Debug, PartialEq)]
 enum State {
-    /// Registration is in progress. Holds the backoff to use if it fails.
-    Busy(Duration),
+    /// Registration is in progress. Holds the number of earlier failures.
+    Busy(u32),
     Registered,
-    /// Registration failed. Holds the retry time and the next backoff.
-    Failed(Instant, Duration),
+    /// Registration failed. Holds the retry time and the number of failures.
+    Failed(Instant, u32),
 }
 
 /// The sockets to register and deregister.
@@ -143,11 +142,13 @@ impl Registry {
         }
         for socket in plan.register {
             let identity = present[&socket];
-            let wait = match self.known.get(&socket) {
-                Some(Plugin { identity: same, state: State::Failed(_, wait) }) if *same == identity => *wait,
-                _ => limits::PLUGIN_RETRY_MIN,
+            let failures = match self.known.get(&socket) {
+                Some(Plugin { identity: same, state: State::Failed(_, count) }) if *same == identity => {
+                    *count
+                }
+                _ => 0,
             };
-            self.known.insert(socket.clone(), Plugin { identity, state: State::Busy(wait) });
+            self.known.insert(socket.clone(), Plugin { identity, state: State::Busy(failures) });
             let shared = Arc::clone(&self.shared);
             let path = socket.clone();
             let task = self.tasks.spawn(async move { register(&shared, &path).await });
@@ -163,7 +164,7 @@ impl Registry {
             // Ignore the results of registrations in progress, which may have used the old Node.
             self.subjects.clear();
             for plugin in self.known.values_mut() {
-                plugin.state = State::Failed(Instant::now(), limits::PLUGIN_RETRY_MIN);
+                plugin.state = State::Failed(Instant::now(), 0);
             }
         }
         self.node_uid.clone_from(&node.metadata.uid);
@@ -182,10 +183,11 @@ impl Registry {
         let Some(plugin) = self.known.get_mut(&socket).filter(|plugin| plugin.identity == identity) else {
             return;
         };
-        if let State::Busy(wait) = plugin.state {
+        if let State::Busy(earlier) = plugin.state {
+            let failures = earlier.saturating_add(1);
             plugin.state = match outcome {
                 Ok(()) => State::Registered,
-                Err(_) => State::Failed(Instant::now() + wait, (wait * 2).min(limits::PLUGIN_RETRY_MAX)),
+                Err(_) => State::Failed(Instant::now() + limits::PLUGIN_RETRY.delay(failures), failures),
             };
         }
     }
@@ -261,13 +263,13 @@ mod tests {
     fn new_and_failed_sockets_are_registered() {
         let now = Instant::now();
         let plugin = |inode, state| Plugin { identity: (inode, 0, 0), state };
-        let wait = Duration::from_secs(1);
+        let wait = limits::PLUGIN_RETRY.first();
         let known = [
-            ("busy", plugin(1, State::Busy(wait))),
+            ("busy", plugin(1, State::Busy(0))),
             ("there", plugin(2, State::Registered)),
             ("replaced", plugin(3, State::Registered)),
-            ("failed", plugin(4, State::Failed(now, wait))),
-            ("failed just now", plugin(5, State::Failed(now + wait, wait))),
+            ("failed", plugin(4, State::Failed(now, 1))),
+            ("failed just now", plugin(5, State::Failed(now + wait, 1))),
             ("gone", plugin(6, State::Registered)),
         ];
         let known = known.map(|(path, plugin)| (PathBuf::from(path), plugin)).into();

@@ -24,7 +24,6 @@ use api::{
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use client::backoff::Backoff;
 use futures::StreamExt as _;
 use tokio::sync::{Mutex, MutexGuard, Semaphore};
 
@@ -53,7 +52,7 @@ impl Pacer {
         let turn = self.turn.lock().await;
         let watches = u32::try_from(Arc::strong_count(self)).unwrap_or(u32::MAX);
         let pause = (limits::REFERENCE_RESUME_SPREAD / watches).min(limits::REFERENCE_RESUME_PAUSE_MAX);
-        tokio::time::sleep(Backoff { first: pause, max: pause }.jittered(1)).await;
+        tokio::time::sleep(retry::jitter(pause)).await;
         turn
     }
 }

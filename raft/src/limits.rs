@@ -181,11 +181,10 @@ pub(crate) const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 /// HTTP/2 connection window size in bytes.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
-/// Initial backoff for an unreachable peer.
-pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(20);
-
-/// Maximum backoff for an unreachable peer. Bounds the time to detect that it has recovered.
-pub(crate) const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// Backoff for an unreachable peer. The maximum bounds the time to detect that it has recovered. Only the
+/// leader retries, so jitter is not needed.
+pub(crate) const PEER_RETRY: retry::Policy =
+    retry::Policy::exact(Duration::from_millis(20), Duration::from_millis(500));
 
 /// Delay before retrying a request that found no leader. The wait ends early if a leader becomes known.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(25);

@@ -270,8 +270,11 @@ pub const REPLAY_MAX: Duration = Duration::from_secs(30);
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of attempts to record a new member's promotion request before the request to add the member fails.
-/// With [`RETRY_INTERVAL`] between attempts, the retries last longer than a leader election.
-pub const PROMOTION_REQUEST_ATTEMPTS: usize = 10;
+/// With [`PROMOTION_REQUEST_RETRY`] between attempts, the retries last longer than a leader election.
+pub const PROMOTION_REQUEST_ATTEMPTS: u32 = 10;
+
+/// Backoff between the attempts to record a promotion request.
+pub const PROMOTION_REQUEST_RETRY: retry::Policy = retry::REQUEST.up_to(Duration::from_secs(2));
 
 /// Idle timeout for HTTP/1 connections. Matches etcd, because clients with connection pools rely on it.
 pub const HTTP1_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -384,9 +387,6 @@ pub const UNDELETE_EXAMPLES: usize = 5;
 /// TTL of the lease that a lock or election grants if the caller provides none. Matches etcd's session
 /// default.
 pub const SESSION_TTL_S: i64 = 60;
-
-/// Delay before a session retries a request. Several attempts fit into the shortest time to live.
-pub const SESSION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Attempts to start or close a session, or to release a lock. Each waits for a leader, so two are enough for
 /// one failover.

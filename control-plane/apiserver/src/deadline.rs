@@ -45,6 +45,7 @@ pub async fn retry_read<T, F: Future<Output = Result<T, Status>>>(
         return Err(stale());
     }
     let mut given_up = std::pin::pin!(stays_stale(registry));
+    let mut backoff = retry::FAILOVER.backoff();
     loop {
         let status = tokio::select! {
             biased;
@@ -57,7 +58,7 @@ pub async fn retry_read<T, F: Future<Output = Result<T, Status>>>(
         if is_final(&status) || Instant::now() >= deadline || lifecycle.closing.is_cancelled() {
             return Err(status);
         }
-        tokio::time::sleep(limits::READ_RETRY).await;
+        backoff.wait().await;
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use retry::Policy;
+
 /// Maximum request body size, as upstream. The store's object size limit is lower.
 pub const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
 
@@ -130,9 +132,6 @@ pub const LISTEN_BACKLOG: u32 = 8_192;
 /// the client receives the cause and a retry delay.
 pub const READ_WAIT_MAX: Duration = Duration::from_secs(50);
 
-/// Delay between the attempts of a REST read.
-pub const READ_RETRY: Duration = Duration::from_millis(250);
-
 /// How long a stale server holds a REST read before the client must retry, possibly at another server.
 /// client-go retries ten times, so it waits for about as long as [`REQUEST_TIMEOUT`].
 pub const STALE_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -258,8 +257,8 @@ pub const RECONCILE_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum backoff before rereading objects that the server itself manages.
 pub const RECONCILE_READ_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum backoff before retrying a write of an object that the server itself manages.
-pub const RECONCILE_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Backoff before retrying a write of an object that the server itself manages.
+pub const RECONCILE_RETRY: Policy = retry::RECONNECT.up_to(Duration::from_secs(60));
 
 /// Memory for request bodies that are still arriving, and for listed objects that are not shared with a cache.
 /// Clients decide how long both are kept. One tenant can use about a third.
@@ -432,9 +431,6 @@ pub const REVIEW_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum attempts per token or authorization webhook review.
 pub const REVIEW_ATTEMPTS_MAX: u32 = 3;
 
-/// Delay before the first retry of a webhook review. Doubled for the second.
-pub const REVIEW_RETRY_PAUSE: Duration = Duration::from_millis(100);
-
 /// Total characters of a response's warnings after which further warnings are omitted, as upstream.
 pub const WARNINGS_CHARS_MAX: usize = 4096;
 
@@ -544,9 +540,6 @@ pub const AUDIT_BACKPRESSURE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Polling interval for free space in the audit queue: about the duration of one write to a slow disk.
 pub const AUDIT_BACKPRESSURE_POLL: Duration = Duration::from_millis(10);
 
-/// Retry delay after a failed audit log write.
-pub const AUDIT_DISK_RETRY: Duration = Duration::from_secs(1);
-
 /// Minimum interval between log messages about lost audit events.
 pub const AUDIT_ERROR_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -569,8 +562,8 @@ pub const AUDIT_BATCH_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Timeout for one request to the audit webhook.
 pub const AUDIT_SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Initial retry delay for an audit webhook batch. Doubles with each attempt.
-pub const AUDIT_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Backoff for an audit webhook batch. Jitter would shorten the outage that the attempts can bridge.
+pub const AUDIT_RETRY: Policy = Policy::exact(Duration::from_secs(1), Duration::MAX);
 
 /// Maximum attempts before an audit webhook batch is dropped: about one minute in total.
 pub const AUDIT_ATTEMPTS_MAX: u32 = 7;
@@ -598,10 +591,6 @@ pub const AUDIT_SECRET_READS_MAX: usize = 32;
 /// How long a request waits for a starting server to load revocations. Longer than a leader election in the
 /// store.
 pub const REVOCATIONS_WAIT: Duration = Duration::from_secs(30);
-
-/// Delay before reopening the watch on revoked credentials. It is short because, during startup, requests
-/// wait until the revocations are loaded.
-pub const REVOCATIONS_RETRY: Duration = Duration::from_millis(50);
 
 /// Timeout for writing the last-used label to a legacy token's Secret. The label is only a hint, so it must
 /// not delay requests for long.

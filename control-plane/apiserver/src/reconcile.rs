@@ -40,13 +40,16 @@ pub async fn run_loop<const N: usize, F: Future<Output = Result<(), Status>>>(
     resources: &[GroupVersionResource; N],
     act: impl Fn([Vec<Value>; N]) -> F,
 ) {
-    let mut pause = limits::RECONCILE_PAUSE;
+    let (mut pause, mut backoff) = (limits::RECONCILE_PAUSE, limits::RECONCILE_RETRY.backoff());
     loop {
         pause = match reconcile_and_wait(registry, resources, pause, &act).await {
-            Ok(()) => limits::RECONCILE_PAUSE,
+            Ok(()) => {
+                backoff.reset();
+                limits::RECONCILE_PAUSE
+            }
             Err(why) => {
                 tracing::debug!(resource = resources.first().map(|first| &first.resource), %why, "failed to reconcile objects");
-                (pause * 2).min(limits::RECONCILE_PAUSE_MAX)
+                backoff.next_delay()
             }
         };
         // This delay also serves as the backoff after a failed read, which has a lower maximum than the

@@ -80,8 +80,6 @@ mod written;
 #[doc(hidden)]
 pub mod attachments;
 #[doc(hidden)]
-pub mod backoff;
-#[doc(hidden)]
 pub mod clock;
 #[doc(hidden)]
 pub mod crd;

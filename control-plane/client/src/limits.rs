@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use retry::Policy;
+
 /// Connection timeout. Short, so that a dead server does not delay failover.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a token is cached before its file is reread.
@@ -56,11 +58,6 @@ pub const DECODE_OBJECTS: usize = 50;
 /// Maximum bytes of undecoded events per informer on a standby: about 1,000 pods, which a new leader decodes in
 /// a tenth of a second.
 pub(crate) const DEFERRED_BYTES_MAX: usize = 8 << 20;
-/// Initial informer backoff after a failed list or watch.
-pub const WATCH_RETRY_FIRST: Duration = Duration::from_millis(100);
-/// Maximum informer backoff, starting from [`WATCH_RETRY_FIRST`]. Short, so that caches recover quickly from
-/// a server failure.
-pub const WATCH_RETRY_MAX: Duration = Duration::from_secs(5);
 /// Maximum informer backoff for a custom resource that every node watches but that is usually not installed.
 pub const ABSENT_RETRY_MAX: Duration = Duration::from_secs(30);
 /// Maximum informer backoff for a missing custom resource if CRD changes also trigger a retry, so that polling
@@ -71,11 +68,8 @@ pub const ON_DEMAND_RETRY_MAX: Duration = Duration::from_secs(600);
 pub const SERVED_POLL: Duration = Duration::from_secs(5);
 /// Upper bound on the `retryAfterSeconds` that an informer honors, before jitter.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(15);
-/// Initial per-key retry backoff, as in client-go.
-pub const QUEUE_RETRY_FIRST: Duration = Duration::from_millis(5);
-/// Maximum per-key backoff, starting from [`QUEUE_RETRY_FIRST`]. Shorter than client-go's 1000 s for faster
-/// recovery.
-pub const QUEUE_RETRY_MAX: Duration = Duration::from_secs(60);
+/// Per-key backoff, as in client-go, but with a maximum below client-go's 1000 s for faster recovery.
+pub const QUEUE_RETRY: Policy = Policy::exact(Duration::from_millis(5), Duration::from_secs(60));
 /// Maximum requeue delay. Objects can specify delays that would overflow the clock, so they are capped at a
 /// year.
 pub const QUEUE_DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -89,11 +83,6 @@ pub const QUEUE_BACKLOG_TURN: u64 = 4;
 pub const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Default number of workers per controller, as in kube-controller-manager.
 pub const WORKERS: usize = 5;
-/// Initial backoff before restarting a failed plugin. It gives informers time to see the writes that the
-/// plugin made before it failed.
-pub const RESTART_FIRST: Duration = Duration::from_millis(500);
-/// Maximum restart backoff. A run that lasts longer resets it to [`RESTART_FIRST`].
-pub const RESTART_MAX: Duration = Duration::from_secs(30);
 /// Number of consecutive failed runs after which a plugin releases its Lease. The backoff delays between
 /// these runs total at most 7.5 s.
 pub const RESIGN_FAILURES: u32 = 5;
@@ -106,11 +95,11 @@ pub const GROUP_RESIGN_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of work queue keys per plugin for which a permission error is tracked. An error beyond the
 /// limit is recorded on a later retry, once there is room.
 pub const DENIED_KEYS_MAX: usize = 64;
-/// Initial backoff after failing to write plugin roles. Short, because the first attempts in a new cluster
+/// Backoff after failing to write plugin roles. It starts short, because the first attempts in a new cluster
 /// race with namespace creation.
-pub const GRANT_RETRY_FIRST: Duration = Duration::from_millis(5);
-/// Maximum backoff for writing plugin roles, starting from [`GRANT_RETRY_FIRST`].
-pub const GRANT_RETRY_MAX: Duration = Duration::from_secs(2);
+pub const GRANT_RETRY: Policy = retry::STARTUP.up_to(Duration::from_secs(2));
+/// Failed attempts to write plugin roles before a warning is logged. They take about two seconds.
+pub const GRANT_FAILURES_BEFORE_WARNING: u32 = 9;
 /// How long a plugin waits for its declared permissions to take effect.
 pub const GRANT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often to check that the running plugins' RBAC roles still exist.
@@ -121,12 +110,6 @@ pub const GRANT_BATCH_MAX: usize = 512;
 pub const LEASE_DURATION: Duration = Duration::from_secs(10);
 /// Minimum Lease duration. It covers two renewals, which are at least a second apart.
 pub const LEASE_DURATION_MIN: Duration = Duration::from_secs(2);
-/// Initial backoff after a candidate fails to read or write its Lease. Short, because the store is often
-/// electing a leader at the same time, and a killed leader must be replaced within 2 s.
-pub const CAMPAIGN_RETRY_FIRST: Duration = Duration::from_millis(50);
-/// Maximum backoff after a candidate fails to read or write its Lease. The backoff starts at
-/// [`CAMPAIGN_RETRY_FIRST`].
-pub const CAMPAIGN_RETRY_MAX: Duration = Duration::from_millis(250);
 /// Minimum timeout for acquiring or renewing a Lease. Longer than a store leader election.
 pub const CAMPAIGN_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// Timeout for releasing the Lease when a leader shuts down.

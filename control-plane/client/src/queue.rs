@@ -15,10 +15,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use retry::Policy;
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
-    backoff::Backoff,
     limits,
     metrics::{Durations, QueueSample},
 };
@@ -54,7 +54,7 @@ impl<K> Clone for Queue<K> {
 struct Shared<K> {
     state: Mutex<State<K>>,
     changed: Notify,
-    backoff: Backoff,
+    backoff: Policy,
 }
 
 struct State<K> {
@@ -91,14 +91,14 @@ pub struct Metrics {
 
 impl<K: Key> Default for Queue<K> {
     fn default() -> Self {
-        Self::new(Backoff { first: limits::QUEUE_RETRY_FIRST, max: limits::QUEUE_RETRY_MAX })
+        Self::new(limits::QUEUE_RETRY)
     }
 }
 
 impl<K: Key> Queue<K> {
     /// Creates an empty queue with the given per-key backoff.
     #[doc(hidden)]
-    pub fn new(backoff: Backoff) -> Self {
+    pub fn new(backoff: Policy) -> Self {
         let state = State {
             ready: VecDeque::new(),
             backlog: Vec::new(),
@@ -151,7 +151,7 @@ impl<K: Key> Queue<K> {
             state.metrics.retried += 1;
             let failures = state.failures.entry(key.clone()).or_insert(0);
             *failures = failures.saturating_add(1);
-            self.shared.backoff.after(*failures)
+            self.shared.backoff.delay(*failures)
         };
         self.add_after(key, delay);
     }
@@ -410,7 +410,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_long_back_off_can_be_cut_short() {
         let (queue, started) =
-            (Queue::new(Backoff { first: Duration::from_secs(60), max: Duration::MAX }), Instant::now());
+            (Queue::new(Policy::exact(Duration::from_secs(60), Duration::MAX)), Instant::now());
         queue.retry(1);
         queue.add_after(2, Duration::from_secs(30));
         queue.retry_now();

@@ -122,15 +122,17 @@ pub(crate) async fn follow(
         bare::follow(&informers.separate(), &resource).subscribe(Box::new(move |_, _| changed.notify_one()));
     }
     let mut served = ServedResources { informers, known: BTreeMap::new() };
+    let mut backoff = limits::DISCOVERY_RETRY.backoff();
     loop {
         let pause = match discover(&client).await {
             Ok(discovery) => {
                 on_discovery(&served.update(&discovery));
+                backoff.reset();
                 limits::DISCOVERY_PERIOD
             }
             Err(error) => {
                 tracing::warn!(error = chain(&error), "discovery failed; retrying");
-                limits::DISCOVERY_RETRY
+                backoff.next_delay()
             }
         };
         let _ = tokio::time::timeout(pause, changed.notified()).await;

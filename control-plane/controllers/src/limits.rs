@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use retry::Policy;
+
 /// Maximum pods created or deleted in one reconcile of an owner. Matches upstream's burst.
 pub const BURST_PODS: usize = 500;
 
 /// How long a rejected pod counts toward its ReplicaSet's backoff. Matches the reset of the restart backoff.
 pub const REJECTED_PODS_WINDOW: Duration = Duration::from_secs(600);
 
-/// How often that backoff doubles from one second. The maximum of 32 s is shorter than a typical reboot.
-pub const REJECTED_PODS_DOUBLINGS_MAX: usize = 5;
+/// A ReplicaSet's backoff after rejected pods. The maximum is shorter than a typical reboot.
+pub const REJECTED_PODS_BACKOFF: Policy = Policy::exact(Duration::from_secs(1), Duration::from_secs(32));
 /// Initial batch size for pod creation. It doubles after each success, so that a quota or a broken webhook
 /// causes one rejected request instead of hundreds.
 pub const SLOW_START_FIRST: usize = 1;
@@ -148,8 +150,8 @@ pub const DISCOVERY_REUSE: Duration = Duration::from_secs(5);
 /// Delay before a PodDisruptionBudget is reconciled again if the `scale` subresource of a workload could not
 /// be read. Polling is needed because that subresource is not watched.
 pub const BUDGET_SCALE_RETRY: Duration = Duration::from_secs(30);
-/// Retry delay after a failed discovery.
-pub const DISCOVERY_RETRY: Duration = Duration::from_secs(2);
+/// Backoff after a failed discovery. Garbage collection waits for it.
+pub const DISCOVERY_RETRY: Policy = retry::REQUEST.up_to(Duration::from_secs(2));
 /// Timeout for the discovery request that a standby uses to start its informers.
 pub const WARM_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a resource is still watched after it disappears from discovery. Its last objects were just
@@ -168,9 +170,8 @@ pub const MIGRATIONS_MAX: usize = 2;
 pub const MIGRATION_PAGE: u32 = 500;
 /// Maximum concurrent writes per migration. Kept low to avoid starving other writers.
 pub const MIGRATION_WRITES: usize = 4;
-/// Delays between retries of a migration write. After the last one, the whole reconcile is retried.
-pub const MIGRATION_RETRY_WAITS: [Duration; 3] =
-    [Duration::from_secs(1), Duration::from_secs(4), Duration::from_secs(15)];
+/// Retries of a migration write, which take 15 to 31 s. After the last one, the whole reconcile is retried.
+pub const MIGRATION_RETRIES_MAX: u32 = 5;
 /// Delay before a migration starts, so that every server has observed a recent storage version change.
 pub const MIGRATION_SETTLE: Duration = Duration::from_secs(3);
 /// How long a migration waits for its resource to be served, for example when the CRD is applied along with

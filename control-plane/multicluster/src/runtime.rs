@@ -59,6 +59,7 @@ pub async fn run(server: Arc<dyn Server>, parts: Vec<Arc<dyn Part>>, shutdown: C
     let secret = informers.select(crate::by_name(membership::NAMESPACE, membership::NAME));
     let runtime = Runtime { server, parts, administrator: Client::new(objects), secret };
     let mut changes = runtime.secret.changes();
+    let mut backoff = retry::RESTART.up_to(limits::RETRY_PERIOD).backoff();
     while !shutdown.is_cancelled() {
         let Some((uid, membership)) = runtime.membership() else {
             shutdown.run_until_cancelled(changes.next()).await;
@@ -66,7 +67,7 @@ pub async fn run(server: Arc<dyn Server>, parts: Vec<Arc<dyn Part>>, shutdown: C
         };
         if let Err(why) = runtime.run(&uid, &membership, shutdown.child_token()).await {
             warn!(why = chain(&*why), "cannot start the plugins of the cluster set");
-            shutdown.run_until_cancelled(tokio::time::sleep(limits::RETRY_PERIOD)).await;
+            shutdown.run_until_cancelled(backoff.wait()).await;
         } else if runtime.secret.is_empty()
             && let Some(Err(why)) = shutdown.run_until_cancelled(runtime.delete_roles()).await
         {

@@ -123,9 +123,6 @@ pub const HISTORY_NODES_MAX: usize = 32_768;
 /// Maximum attempts of a read whose cache is replaced concurrently. A CRD change replaces the cache once or
 /// twice.
 pub const READ_ATTEMPTS_MAX: usize = 4;
-/// Delay before restarting a failed CRD watch. It is short because, during startup, requests wait until the
-/// CRDs are loaded.
-pub const DEFINITIONS_RETRY: Duration = Duration::from_millis(100);
 
 /// How long a read waits for the cache to reach the required revision before the client must retry. Matches
 /// upstream.
@@ -136,10 +133,6 @@ pub const CACHE_FILL_MAX: Duration = Duration::from_secs(30);
 pub const STORE_REQUEST_MAX: Duration = Duration::from_secs(20);
 /// Interval between watch bookmarks, as upstream.
 pub const BOOKMARK_PERIOD: Duration = Duration::from_secs(60);
-/// Initial backoff after the store watch fails.
-pub const FEED_BACKOFF_MIN: Duration = Duration::from_millis(20);
-/// Maximum backoff between attempts to restart the store watch.
-pub const FEED_BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// How long a request for an unknown resource waits for CRDs that are cached but not yet served.
 pub const DEFINITIONS_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Maximum attempts to look up the service account of a newly created namespace during admission.

@@ -426,6 +426,7 @@ async fn keep_complete(core: Arc<Core>) {
         }
         custom::current(&core).await
     };
+    let mut backoff = retry::STARTUP.backoff();
     while readiness.wait_for(|now| !now.is_complete).await.is_ok() {
         match read_all().await {
             // A cache that was loaded may have been reset during the wait for the others. Check all of them
@@ -435,7 +436,7 @@ async fn keep_complete(core: Arc<Core>) {
                 let are_filled = || caches.iter().all(|cache| cache.is_filled());
                 freshness.readiness.send_modify(|now| now.is_complete = are_filled());
             }
-            Err(_) => tokio::time::sleep(limits::DEFINITIONS_RETRY).await,
+            Err(_) => backoff.wait().await,
         }
     }
 }

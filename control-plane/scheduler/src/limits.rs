@@ -37,8 +37,8 @@ pub const POD_SELECTORS_MAX: usize = 1_024;
 pub const POD_PATTERNS_COST_MAX: usize = 32 << 20;
 /// Capacity of the compiled selector cache and of each pool's result cache. A full cache is cleared.
 pub const SELECTORS_MAX: usize = 64;
-/// Retry interval for failed claim writes.
-pub const CLAIM_RETRY: Duration = Duration::from_millis(500);
+/// Backoff for failed claim writes. The pod's devices stay reserved in the meantime.
+pub const CLAIM_RETRY: retry::Policy = retry::REQUEST.up_to(Duration::from_millis(500));
 /// Shortest interval between checks of the cached claims that a pod waits for.
 pub const CLAIM_POLL_MIN: Duration = Duration::from_millis(10);
 /// Longest interval between those checks. kube-scheduler always uses this interval.

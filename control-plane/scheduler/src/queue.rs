@@ -17,11 +17,11 @@ use std::{
     time::Duration,
 };
 
-use client::backoff::Backoff;
+use retry::Policy;
 use tokio::time::Instant;
 
 /// Retry backoff for unschedulable pods, as in kube-scheduler.
-pub const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(10) };
+pub const BACKOFF: Policy = Policy::exact(Duration::from_secs(1), Duration::from_secs(10));
 /// Maximum time that a pod stays parked in the unschedulable queue without a retry, as in kube-scheduler.
 pub const PARKED_MAX: Duration = Duration::from_secs(300);
 
@@ -73,7 +73,7 @@ pub struct Queue {
     /// Highest priority first, then oldest.
     active: BTreeMap<(i64, u64), Uid>,
     next: u64,
-    backoff: Backoff,
+    backoff: Policy,
     /// The earliest time at which a waiting pod could become active. Until then, `tick` skips scanning the
     /// queue. `None` if no pod is unschedulable or in backoff.
     due: Option<Instant>,
@@ -81,7 +81,7 @@ pub struct Queue {
 
 impl Queue {
     /// An empty queue.
-    pub fn new(backoff: Backoff) -> Self {
+    pub fn new(backoff: Policy) -> Self {
         Self { waiting: HashMap::new(), active: BTreeMap::new(), next: 0, backoff, due: None }
     }
 
@@ -183,7 +183,7 @@ impl Queue {
     pub fn retry(&mut self, uid: &str, now: Instant) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
         waiting.failures += 1;
-        waiting.place = SubQueue::BackingOff { until: now + self.backoff.after(waiting.failures) };
+        waiting.place = SubQueue::BackingOff { until: now + self.backoff.delay(waiting.failures) };
         self.due = earlier(self.due, waiting.place.due());
     }
 
@@ -198,7 +198,7 @@ impl Queue {
             match waiting.place {
                 SubQueue::Parked { since } if should_requeue(uid) => {
                     waiting.place = SubQueue::BackingOff {
-                        until: (since + self.backoff.after(waiting.failures)).max(now),
+                        until: (since + self.backoff.delay(waiting.failures)).max(now),
                     };
                     self.due = earlier(self.due, waiting.place.due());
                 }
@@ -259,8 +259,8 @@ mod tests {
         assert_eq!(queue.tick(start + Duration::from_secs(60)), Some(start + PARKED_MAX));
         assert!(!queue.is_ready());
         queue.requeue(start);
-        assert_eq!(queue.tick(start), Some(start + BACKOFF.first));
-        queue.tick(start + BACKOFF.first);
+        assert_eq!(queue.tick(start), Some(start + BACKOFF.first()));
+        queue.tick(start + BACKOFF.first());
         assert_eq!(queue.pop().as_deref(), Some("a"));
     }
 
@@ -272,12 +272,12 @@ mod tests {
         queue.pop();
         queue.requeue(start);
         queue.park("a", start);
-        assert_eq!(queue.tick(start), Some(start + BACKOFF.first));
+        assert_eq!(queue.tick(start), Some(start + BACKOFF.first()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn backoff_doubles_up_to_its_bound() {
-        let waits: Vec<u64> = (1..=6).map(|n| BACKOFF.after(n).as_secs()).collect();
+        let waits: Vec<u64> = (1..=6).map(|n| BACKOFF.delay(n).as_secs()).collect();
         assert_eq!(waits, [1, 2, 4, 8, 10, 10]);
     }
 

@@ -42,6 +42,7 @@ impl Claims {
 
     async fn reserve_all(&self, pod: &Pod, reservations: &mut [Reservation]) -> Result<(), String> {
         for reservation in reservations.iter_mut() {
+            let mut backoff = CLAIM_RETRY.backoff();
             // A write that got no response may have succeeded. Keep retrying, because the scheduler must
             // count the devices as in use until the outcome is known.
             loop {
@@ -49,7 +50,7 @@ impl Claims {
                     Ok(outcome) => break outcome?,
                     Err(error) if error.is_conflict() => tokio::task::yield_now().await,
                     Err(error) if error.status().is_some_and(|status| status.code >= 429) => {
-                        tokio::time::sleep(CLAIM_RETRY).await
+                        backoff.wait().await
                     }
                     Err(error) => return Err(chain(&error)),
                 }

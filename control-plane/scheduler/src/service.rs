@@ -30,8 +30,8 @@ pub struct Options {
     pub registry: Registry,
     /// The extenders, called in order for all profiles.
     pub extenders: Vec<Arc<Extender>>,
-    /// The backoff between a pod's scheduling attempts.
-    pub backoff: client::backoff::Backoff,
+    /// The backoff between a pod's scheduling attempts. It must have no jitter, because the queue is pure.
+    pub backoff: retry::Policy,
     /// Maximum number of bindings per batch.
     pub batch_pods_max: usize,
     /// Maximum binding batches in flight. Scheduling pauses at this limit.

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     Error,
-    limits::{CRD_POLL, CRD_TIMEOUT, START_RETRY},
+    limits::{CRD_POLL, CRD_TIMEOUT},
 };
 
 const FIELD_MANAGER: &str = "kontiki-builder";
@@ -34,13 +34,14 @@ impl Installer {
         for own in &self.definitions {
             let mut last = "the API did not respond".to_owned();
             let attempts = async {
+                let mut backoff = retry::STARTUP.backoff();
                 loop {
                     let Err(status) = self.attempt(objects, own, &mut last).await else { return true };
                     last = status.message;
                     if !matches!(status.code, 404 | 409 | 429 | 500..) {
                         return false;
                     }
-                    sleep(START_RETRY).await;
+                    backoff.wait().await;
                 }
             };
             let is_installed = timeout(CRD_TIMEOUT, attempts).await.unwrap_or(false);

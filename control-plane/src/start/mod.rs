@@ -43,7 +43,6 @@ use crate::{
     Component, ControlPlane, Error, Host, Options,
     control_plane::as_admin,
     crds, host,
-    limits::START_RETRY,
     plugins::{self, Hosting},
     tasks::Tasks,
 };
@@ -378,6 +377,7 @@ async fn bootstrap(
     crds: crds::Installer,
 ) -> Result<(), Error> {
     let mut has_logged = false;
+    let mut backoff = retry::STARTUP.backoff();
     // Retry indefinitely, because these requests can fail only while the store has no leader.
     loop {
         let why = match registry.has_unserved_objects().await {
@@ -392,7 +392,7 @@ async fn bootstrap(
             info!(%why, "waiting for the store to have a leader");
             has_logged = true;
         }
-        tokio::time::sleep(START_RETRY).await;
+        backoff.wait().await;
     }
     progress.enter(StartStage::Crds);
     if crds.definitions.is_empty() {

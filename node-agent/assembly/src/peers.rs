@@ -17,8 +17,6 @@ use tracing::warn;
 
 use crate::{Error, Options};
 
-/// Initial backoff after failing to set routes; doubles up to [`RESYNC`].
-const RETRY_MIN: Duration = Duration::from_millis(200);
 /// Route resync interval. The kernel drops routes when an interface goes down.
 const RESYNC: Duration = Duration::from_secs(30);
 
@@ -28,17 +26,20 @@ pub(crate) async fn follow(own: &str, network: &PodNetwork, informers: &Informer
     let nodes = Peers::follow(informers);
     let mut changes = nodes.changes();
     nodes.wait_synced().await;
-    let (mut tried, mut due, mut retry) = (None, Instant::now(), RETRY_MIN);
+    let (mut tried, mut due, mut backoff) = (None, Instant::now(), retry::REQUEST.up_to(RESYNC).backoff());
     loop {
         let others = nodes.list().into_iter().filter(|node| node.metadata.name.as_deref() != Some(own));
         let mut wanted: Vec<Peer> = others.filter_map(|node| peer(&node)).collect();
         wanted.sort();
         if tried.as_ref() != Some(&wanted) || Instant::now() >= due {
             match network.set_peers(wanted.clone()).await {
-                Ok(()) => (due, retry) = (Instant::now() + RESYNC, RETRY_MIN),
+                Ok(()) => {
+                    backoff.reset();
+                    due = Instant::now() + RESYNC;
+                }
                 Err(why) => {
                     warn!(error = chain(&why), "routes to other nodes could not be set");
-                    (due, retry) = (Instant::now() + retry, (retry * 2).min(RESYNC));
+                    due = Instant::now() + backoff.next_delay();
                 }
             }
             tried = Some(wanted);

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use client::backoff::Backoff;
 use jiff::SignedDuration;
 
 /// Interval for linking, compressing and removing files and saving positions. Matches the agent's rotation
@@ -62,8 +61,9 @@ pub const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 pub const RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Maximum characters logged from a receiver's error message.
 pub const ERROR_CHARS_MAX: usize = 300;
-/// Retry backoff after receiver failures.
-pub const RETRY: Backoff = Backoff { first: Duration::from_millis(500), max: Duration::from_secs(30) };
 /// Number of internal errors that a single line must cause, on an otherwise healthy receiver, before it is
 /// dropped.
 pub const CRASHES_MAX: u32 = 6;
+/// Backoff between those attempts. Jitter would shorten the time that a receiver has to recover before the
+/// line is dropped.
+pub const CRASH_RETRY: retry::Policy = retry::Policy::exact(retry::RESTART.first(), retry::RESTART.max());

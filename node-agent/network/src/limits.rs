@@ -25,10 +25,10 @@ pub const POLICY_ADDRESSES_MAX: usize = 1_000_000;
 /// This allows 60 selectors that each examine 150,000 pods.
 #[cfg(feature = "proxy")]
 pub const POLICY_STEPS_MAX: usize = 20_000_000;
-/// Initial retry delay after a failure to load rules or routes.
-pub const LOAD_RETRY_MIN: Duration = Duration::from_millis(200);
-/// Maximum retry delay for loading rules or routes. Pods cannot start in the meantime.
-pub const LOAD_RETRY_MAX: Duration = Duration::from_secs(3);
+/// Pause in a loop that could otherwise spin, such as after a socket error.
+pub const LOOP_PAUSE: Duration = Duration::from_millis(200);
+/// Backoff after a failure to load rules or routes. Pods cannot start in the meantime.
+pub const LOAD_RETRY: retry::Policy = retry::REQUEST.up_to(Duration::from_secs(3));
 /// Timeout for an nftables transaction. 10,000 Services load in well under a second, so a minute indicates a
 /// stuck kernel.
 pub const LOAD_TIMEOUT: Duration = Duration::from_secs(60);

@@ -56,7 +56,7 @@ impl Subscription {
             socket.readable().await.map(drop)
         };
         if wait.await.is_err() {
-            tokio::time::sleep(limits::LOAD_RETRY_MIN).await;
+            tokio::time::sleep(limits::LOOP_PAUSE).await;
         }
     }
 

@@ -35,14 +35,13 @@ pub(crate) async fn restore<E: Display, F: Future<Output = Result<(), E>>>(
     outages: &Outages,
     attempt: impl Fn() -> F,
 ) {
-    let mut retry = limits::LOAD_RETRY_MIN;
+    let mut backoff = limits::LOAD_RETRY.backoff();
     while let Err(error) = attempt().await {
         outages.begin(name);
         warn!(%error, "the {name} could not be restored");
-        tokio::time::sleep(retry).await;
-        retry = (retry * 2).min(limits::LOAD_RETRY_MAX);
+        backoff.wait().await;
     }
     outages.end(name);
     // Avoid a busy loop with a program that reverts every change.
-    tokio::time::sleep(limits::LOAD_RETRY_MIN).await;
+    tokio::time::sleep(limits::LOOP_PAUSE).await;
 }

@@ -59,8 +59,9 @@ pub const SHIM_CHANGES_MAX: usize = 64;
 /// the logs.
 pub const SHIM_HALT_DELAY: Duration = Duration::from_millis(500);
 
-/// Retries of the cleanup after a failed sandbox setup. The delay doubles from one second, so together they
-/// take 17 minutes.
+/// Backoff for the cleanup after a failed sandbox setup. Jitter would shorten the time that the retries span.
+pub const CLEANUP_RETRY: retry::Policy = retry::Policy::exact(Duration::from_secs(1), Duration::MAX);
+/// Retries of that cleanup. Together they take 17 minutes.
 pub const CLEANUP_RETRIES_MAX: u32 = 10;
 
 /// How long a restarted runtime waits for a shim before using the state files. No pod is served meanwhile.

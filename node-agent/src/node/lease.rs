@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{
-    backoff::Backoff,
     error::chain,
     neighbors::{HEARTBEAT_REQUESTED, UNREACHABLE, annotation},
 };
@@ -43,9 +42,9 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
         neighbors::run(prober.as_ref(), &assigned, &report).await;
     };
     let renewing = async {
-        let (mut failures, mut is_owned, mut reports) = (0_u32, false, report.subscribe());
+        let (mut is_owned, mut reports) = (false, report.subscribe());
         let interval = shared.options.lease_interval;
-        let backoff = Backoff { first: limits::STATUS_RETRY_MIN * 2, max: interval };
+        let mut backoff = retry::REQUEST.up_to(interval).backoff();
         loop {
             let started = tokio::time::Instant::now();
             let unreachable = prober.is_some().then(|| reports.borrow_and_update().clone());
@@ -60,14 +59,13 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
                 Ok(lease) => {
                     assigned.send_replace(client::neighbors::assigned(&lease.metadata));
                     is_owned = lease.metadata.owner_references.is_some_and(|all| !all.is_empty());
-                    failures = 0;
+                    backoff.reset();
                     align_to_slot(until_next_beat(interval, started.elapsed()), shared.clock.now())
                 }
                 // Retry well before the Lease expires.
                 Err(error) => {
                     warn!(error = chain(&error), "the node's lease could not be renewed");
-                    failures = failures.saturating_add(1);
-                    backoff.jittered(failures)
+                    backoff.next_delay()
                 }
             };
             tokio::select! {

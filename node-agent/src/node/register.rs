@@ -43,21 +43,20 @@ impl Registrar {
     async fn run_loop(&mut self) {
         let shared = Arc::clone(&self.shared);
         let name = &shared.options.node_name;
-        let mut wait = limits::STATUS_RETRY_MIN;
+        let mut backoff = retry::REQUEST.backoff();
         let deferred = loop {
             match self.register().await {
                 Ok(deferred) => break deferred,
                 Err(error) => warn!(error = chain(&error), "the node could not be registered"),
             }
-            tokio::time::sleep(wait).await;
-            wait = (wait * 2).min(limits::STATUS_RETRY_MAX);
+            backoff.wait().await;
         };
         info!(node = name, "registered");
         let label = Box::pin(async {
             let Some(patch) = deferred else { return };
             while let Err(error) = shared.client.all::<Node>().merge(name, &patch).await {
                 warn!(error = chain(&error), "the node's labels could not be written");
-                tokio::time::sleep(limits::STATUS_RETRY_MAX).await;
+                backoff.wait().await;
             }
         });
         tokio::join!(label, Box::pin(self.report()));
@@ -70,8 +69,9 @@ impl Registrar {
         let mut devices = self.shared.devices.changes();
         let mut shutting_down = self.shared.shutting_down.subscribe();
         let mut changes = self.shared.own_node.changes();
+        let mut backoff = retry::REQUEST.backoff();
         loop {
-            let pause = match Box::pin(self.update(&mut last)).await {
+            let pause = match Box::pin(self.update(&mut last)).await.inspect(|_| backoff.reset()) {
                 Ok(true) => options.status_interval,
                 // Poll quickly while not ready, so that the node becomes schedulable promptly.
                 Ok(false) => options.status_interval.min(Duration::from_millis(500)),
@@ -81,11 +81,11 @@ impl Registrar {
                     if let Err(error) = self.register().await {
                         warn!(error = chain(&error), "the node could not be registered");
                     }
-                    limits::STATUS_RETRY_MIN
+                    retry::REQUEST.first()
                 }
                 Err(error) => {
                     warn!(error = chain(&error), "the node's status could not be written");
-                    limits::STATUS_RETRY_MAX.min(options.status_interval)
+                    backoff.next_delay().min(options.status_interval)
                 }
             };
             let changed = async {

@@ -62,7 +62,7 @@ pub async fn run(
                     warn!(error = %e, "graceful node shutdown is unavailable");
                 }
             }
-            tokio::time::sleep(limits::SHUTDOWN_RETRY).await;
+            tokio::time::sleep(limits::SHUTDOWN_RECHECK).await;
             // If the agent is still running, the shutdown was canceled.
             shared.shutting_down.send_if_modified(std::mem::take);
         }

@@ -5,15 +5,15 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use client::backoff::Backoff;
 use jiff::Timestamp;
+use retry::Policy;
 
 use crate::{limits, sys::clock::after};
 
 /// Tracks consecutive failures and backoff delays by key. The caller supplies the time.
 #[derive(Clone, Debug)]
 pub struct Retries {
-    backoff: Backoff,
+    backoff: Policy,
     entries: HashMap<String, Entry>,
 }
 
@@ -26,14 +26,14 @@ struct Entry {
 impl Default for Retries {
     /// The backoff of container restarts and image pulls.
     fn default() -> Self {
-        Self::new(limits::RESTART_BACKOFF_MIN, limits::RESTART_BACKOFF_MAX)
+        Self::new(limits::RESTART_BACKOFF)
     }
 }
 
 impl Retries {
-    /// Creates a backoff that starts at `min` and doubles up to `max`.
-    pub fn new(min: Duration, max: Duration) -> Self {
-        Self { backoff: Backoff { first: min, max }, entries: HashMap::new() }
+    /// Creates an empty table. `backoff` must have no jitter, because each delay is computed more than once.
+    pub fn new(backoff: Policy) -> Self {
+        Self { backoff, entries: HashMap::new() }
     }
 
     /// Returns the time at which the backoff for a failure at time `event` expires, or `None` if there is no
@@ -43,13 +43,13 @@ impl Retries {
         if self.is_stale(entry, event) {
             None
         } else {
-            Some(after(event, self.backoff.after(entry.failures)))
+            Some(after(event, self.backoff.delay(entry.failures)))
         }
     }
 
     /// Returns the current delay, for use in messages.
     pub fn delay(&self, key: &str) -> Duration {
-        self.backoff.after(self.entries.get(key).map_or(1, |entry| entry.failures))
+        self.backoff.delay(self.entries.get(key).map_or(1, |entry| entry.failures))
     }
 
     /// Records a retry of the failure that occurred at time `event`, which increases the next delay.
@@ -67,7 +67,7 @@ impl Retries {
     }
 
     fn is_stale(&self, entry: &Entry, event: Timestamp) -> bool {
-        event > after(entry.updated, self.backoff.max * 2)
+        event > after(entry.updated, self.backoff.max() * 2)
     }
 }
 
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn the_first_retry_is_immediate_then_backoff_doubles() {
-        let mut backoff = Retries::new(Duration::from_secs(10), Duration::from_secs(300));
+        let mut backoff = Retries::default();
         assert_eq!(backoff.until("web", at(0)), None);
         let mut waits = Vec::new();
         for _ in 0..7 {
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn backoff_resets_after_ten_minutes() {
-        let mut backoff = Retries::new(Duration::from_secs(10), Duration::from_secs(300));
+        let mut backoff = Retries::default();
         backoff.next("web", at(0));
         backoff.next("web", at(0));
         assert_eq!(backoff.until("web", at(600)), Some(at(620)));

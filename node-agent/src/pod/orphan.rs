@@ -100,7 +100,7 @@ pub async fn await_replacements(shared: &Shared, pods: &Informer<Pod>, pod: &Pod
         {
             return;
         }
-        tokio::time::sleep(limits::OBSERVE_RETRY).await;
+        tokio::time::sleep(limits::REPLACEMENT_POLL).await;
     }
 }
 

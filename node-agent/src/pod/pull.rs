@@ -156,9 +156,9 @@ impl Start {
     /// Records pull progress events at increasing intervals.
     async fn report_progress(&self, requested: &str, name: &str, begun: jiff::Timestamp) -> Infallible {
         let events = Events::new(self.shared.progress_recorder.clone(), &self.pod);
-        let mut pause = limits::PULL_PROGRESS_MIN;
+        let mut intervals = limits::PULL_PROGRESS.backoff();
         loop {
-            tokio::time::sleep(pause).await;
+            intervals.wait().await;
             // If the runtime reports no progress, still report the elapsed time.
             let progress = self.shared.runtime.pull_progress(name).await.unwrap_or(None);
             events.container(
@@ -166,7 +166,6 @@ impl Start {
                 "PullProgress",
                 progress_text(requested, self.since(begun), progress),
             );
-            pause = (pause * 2).min(limits::PULL_PROGRESS_MAX);
         }
     }
 

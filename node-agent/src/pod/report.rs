@@ -7,7 +7,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 
 use api::{
@@ -178,19 +177,16 @@ impl Handle {
     /// Writes statuses until shutdown.
     pub async fn run(self, client: client::Client, shutdown: CancellationToken) {
         let work = async {
-            let mut wait = Duration::ZERO;
+            let mut failures = 0_u32;
             loop {
-                if !wait.is_zero() {
-                    tokio::time::sleep(wait).await;
+                if failures > 0 {
+                    tokio::time::sleep(retry::REQUEST.delay(failures)).await;
                 } else if let Some(end) = self.next_end_of_hold() {
                     _ = tokio::time::timeout_at(end, self.shared.work.notified()).await;
                 } else {
                     self.shared.work.notified().await;
                 }
-                wait = match self.write_all(&client).await {
-                    true => Duration::ZERO,
-                    false => (wait * 2).clamp(limits::STATUS_RETRY_MIN, limits::STATUS_RETRY_MAX),
-                };
+                failures = if self.write_all(&client).await { 0 } else { failures.saturating_add(1) };
             }
         };
         shutdown.run_until_cancelled(work).await;
@@ -252,7 +248,7 @@ impl Handle {
             let body = json!({"metadata": meta, "status": status}).to_string();
             if body.len() > limits::STATUS_BYTES_MAX {
                 warn!(uid = uid.as_str(), bytes = body.len(), "a pod's status is too large to be written");
-                entry.held_until = Some(now + limits::STATUS_RETRY_MAX);
+                entry.held_until = Some(now + retry::REQUEST.max());
                 return None;
             }
             bytes += body.len();
@@ -292,7 +288,7 @@ impl Handle {
                 // A pod can make its own status invalid or too large, which must not delay other pods.
                 let is_rejected = matches!(status.code, 400 | 413 | 422);
                 if let Some(entry) = pods.get_mut(uid).filter(|_| is_rejected) {
-                    entry.held_until = Some(Instant::now() + limits::STATUS_RETRY_MAX);
+                    entry.held_until = Some(Instant::now() + retry::REQUEST.max());
                 }
                 is_rejected
             }

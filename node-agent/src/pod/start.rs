@@ -190,7 +190,7 @@ impl Start {
         while !isolate(Arc::clone(&self.pod), self.pod_ips.clone()).await {
             let text = "Waiting for the pod's network policies to be enforced".to_owned();
             events.container_warning(&self.name, "NetworkNotReady", text);
-            tokio::time::sleep(limits::ISOLATION_RETRY).await;
+            tokio::time::sleep(limits::ISOLATION_RECHECK).await;
         }
     }
 

@@ -29,8 +29,8 @@ pub const REMOTE_RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 /// Interval between progress requests for a remote watch that wants progress notifications.
 pub const REMOTE_PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Time between two attempts to resume a remote watch.
-pub const REMOTE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Backoff for resuming a remote watch. The watch delivers no changes in the meantime.
+pub const REMOTE_RETRY: retry::Policy = retry::FAILOVER.up_to(Duration::from_millis(100));
 
 /// How long to avoid an unresponsive endpoint if others are available.
 pub const REMOTE_COOLDOWN: Duration = Duration::from_secs(5);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// The delay before retrying a watch, mirror or lease renewal on another member.
-pub const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Backoff for retrying a watch, mirror or lease renewal on another member.
+pub const RETRY: retry::Policy = retry::FAILOVER.up_to(Duration::from_millis(500));
 
 /// A startup failure is attributed to a full disk if fewer bytes than this are free. The threshold allows for
 /// the few files that a member writes before it starts serving.

@@ -14,7 +14,7 @@ use store_client::{
 use tokio::time::sleep;
 
 use super::{Handle, LockError};
-use crate::limits::{FAILOVER_ATTEMPTS, SESSION_RETRY_INTERVAL};
+use crate::limits::FAILOVER_ATTEMPTS;
 
 /// Retries an idempotent request on transient errors. Callers cancel the retries when the session ends.
 pub(super) async fn retry<T, E, F>(mut request: impl FnMut() -> F) -> Result<T, LockError>
@@ -22,12 +22,13 @@ where
     E: Into<LockError>,
     F: Future<Output = Result<T, E>>,
 {
+    let mut backoff = retry::FAILOVER.backoff();
     loop {
         let result: Result<T, LockError> = request().await.map_err(Into::into);
         if !matches!(&result, Err(LockError::Store(error)) if error.is_retryable()) {
             return result;
         }
-        sleep(SESSION_RETRY_INTERVAL).await;
+        backoff.wait().await;
     }
 }
 
@@ -42,8 +43,8 @@ where
             Err(error) if error.is_retryable() && attempts < FAILOVER_ATTEMPTS && !member.is_stopped() => {}
             result => return result,
         }
+        sleep(retry::REQUEST.delay(attempts)).await;
         attempts += 1;
-        sleep(SESSION_RETRY_INTERVAL).await;
     }
 }
 
@@ -63,6 +64,7 @@ where
     // The key contains no slash, so that it is not in the queue of any lock.
     let fence = Bytes::from(format!("kontiki-session-{:x}", lease.0));
     let (mut unknown, mut needs_fence) = (None, false);
+    let mut backoff = retry::FAILOVER.backoff();
     loop {
         let request = if needs_fence {
             Txn { success: vec![Op::put_leased(fence.clone(), Bytes::new(), lease)], ..Txn::default() }
@@ -83,7 +85,7 @@ where
                 if error.is_outcome_unknown() {
                     (unknown, needs_fence) = (Some(error), true);
                 }
-                sleep(SESSION_RETRY_INTERVAL).await;
+                backoff.wait().await;
             }
             Err(Error::LeaseNotFound) => return Err(Error::LeaseNotFound),
             // A refusal says nothing about the earlier attempts.

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Handle;
 use crate::auth::Caller;
-use crate::limits::{ANNOUNCE_TIMEOUT, PROMOTION_REQUEST_ATTEMPTS, RETRY_INTERVAL};
+use crate::limits::{ANNOUNCE_TIMEOUT, PROMOTION_REQUEST_ATTEMPTS, PROMOTION_REQUEST_RETRY};
 use crate::machine::command::Command;
 use crate::mvcc::alarms::{Alarm, PROMOTION_REQUEST};
 
@@ -203,9 +203,11 @@ impl<'a> Members<'a> {
             on: requested,
         };
         // Retry here, because no other member would record the promotion request. Recording it is idempotent.
-        for _ in 1..PROMOTION_REQUEST_ATTEMPTS {
+        for failures in 1..PROMOTION_REQUEST_ATTEMPTS {
             match trusted.propose(&request).await {
-                Err(error) if error.is_retryable() => tokio::time::sleep(RETRY_INTERVAL).await,
+                Err(error) if error.is_retryable() => {
+                    tokio::time::sleep(PROMOTION_REQUEST_RETRY.delay(failures)).await
+                }
                 done => return done.map(drop),
             }
         }

@@ -168,10 +168,11 @@ impl Writer {
         while let Ok(first) = self.messages.recv() {
             let mut batch = Batch::default();
             batch.take(first);
+            let mut backoff = retry::BRIEF.backoff();
             while let Err(why) = self.write(&mut batch) {
                 self.log_error(&why.to_string());
                 // The failure may be temporary, such as a full disk. New events stay queued meanwhile.
-                std::thread::sleep(limits::AUDIT_DISK_RETRY);
+                std::thread::sleep(backoff.next_delay());
                 let more = self.messages.try_recv().map(|next| batch.take(next));
                 if more == Err(TryRecvError::Disconnected) || batch.close.is_some() {
                     if self.write(&mut batch).is_err() {

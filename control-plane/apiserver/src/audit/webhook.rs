@@ -142,7 +142,6 @@ impl BatchClient {
     }
 
     async fn send_with_retries(&self, body: Bytes) -> Result<(), String> {
-        let mut pause = limits::AUDIT_RETRY_PAUSE;
         let mut tries = 1;
         loop {
             let sent = tokio::time::timeout(limits::AUDIT_SEND_TIMEOUT, self.service.post(body.clone()));
@@ -155,8 +154,7 @@ impl BatchClient {
             if sent.is_ok() || tries >= limits::AUDIT_ATTEMPTS_MAX {
                 return sent;
             }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            tokio::time::sleep(limits::AUDIT_RETRY.delay(tries)).await;
             tries += 1;
         }
     }

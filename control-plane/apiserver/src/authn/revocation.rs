@@ -148,6 +148,7 @@ async fn follow(registry: &Registry, row: &Row, fields: &str, on_update: &(dyn F
         bookmarks: true,
         ..WatchOptions::default()
     };
+    let mut backoff = retry::STARTUP.backoff();
     loop {
         if let Ok(mut events) = registry.watch(&scope, &options).await {
             let (mut all, mut is_complete) = (ConfigMaps::new(), false);
@@ -168,6 +169,6 @@ async fn follow(registry: &Registry, row: &Row, fields: &str, on_update: &(dyn F
                 }
             }
         }
-        tokio::time::sleep(limits::REVOCATIONS_RETRY).await;
+        backoff.wait().await;
     }
 }

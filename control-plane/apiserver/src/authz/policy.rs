@@ -1,7 +1,5 @@
 //! Keeps the RBAC policy in sync with the stored roles and bindings.
 
-use std::time::Duration;
-
 use api::{GroupVersionResource, objects::Scope};
 use futures::StreamExt;
 use registry::{Event, EventKind, Registry, WatchOptions};
@@ -12,9 +10,6 @@ use tokio_util::sync::CancellationToken;
 use super::{Authorizer, rbac::Policy};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
-
-/// The delay before reopening a lost watch.
-const RETRY: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug)]
 enum Source {
@@ -40,7 +35,7 @@ pub async fn follow(
     let each = SOURCES.map(|(resource, source)| {
         let (registry, authorizer, filled) = (registry.clone(), authorizer.clone(), filled.clone());
         async move {
-            let mut was_filled = false;
+            let (mut was_filled, mut backoff) = (false, retry::FAILOVER.backoff());
             loop {
                 let mut complete = false;
                 let done = || {
@@ -57,9 +52,10 @@ pub async fn follow(
                 }
                 if complete {
                     was_filled = true;
+                    backoff.reset();
                     authorizer.behind.send_modify(|n| *n += 1);
                 }
-                tokio::time::sleep(RETRY).await;
+                backoff.wait().await;
             }
         }
     });
@@ -140,6 +136,8 @@ fn decode<T: DeserializeOwned>(json: &[u8]) -> Option<T> {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::time::Duration;
+
     use std::sync::{
         Arc,
         atomic::{AtomicBool, Ordering},

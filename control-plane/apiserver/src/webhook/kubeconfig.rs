@@ -101,7 +101,7 @@ impl Endpoint {
             if !may_pass || attempt == limits::REVIEW_ATTEMPTS_MAX {
                 return Err(why);
             }
-            tokio::time::sleep(limits::REVIEW_RETRY_PAUSE * attempt).await;
+            tokio::time::sleep(retry::RECONNECT.delay(attempt)).await;
             attempt += 1;
         }
     }

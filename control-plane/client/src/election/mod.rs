@@ -48,7 +48,7 @@ use self::{
     liveness::FailedProbes,
     starvation::{Detector, RunProbe},
 };
-use crate::{Client, Context, Error, backoff::Backoff, clock, error::chain, limits, refs};
+use crate::{Client, Context, Error, clock, error::chain, limits, refs};
 
 /// The Lease, candidate identity and timing of an election.
 #[derive(Clone, Debug)]
@@ -289,7 +289,9 @@ impl Elector {
                         // unable to renew it too.
                         self.observed.iter_mut().for_each(|observed| observed.silence = Duration::ZERO);
                         failures = failures.saturating_add(1);
-                        CAMPAIGN_BACKOFF.jittered(failures)
+                        // The store is often electing a leader too, and a killed leader must be replaced
+                        // within 2 s.
+                        retry::FAILOVER.delay(failures)
                     }
                 };
                 let is_watched = !self.holder_ended.is_terminated();
@@ -385,9 +387,6 @@ impl Elector {
             || silence >= seconds.map_or(options.lease, Duration::from_secs)
     }
 }
-
-const CAMPAIGN_BACKOFF: Backoff =
-    Backoff { first: limits::CAMPAIGN_RETRY_FIRST, max: limits::CAMPAIGN_RETRY_MAX };
 
 /// Reads and writes the election's Lease.
 #[derive(Clone)]

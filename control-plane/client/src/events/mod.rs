@@ -24,9 +24,7 @@ use tracing::debug;
 
 use self::correlate::{Correlator, Outcome};
 use crate::{
-    Client,
-    backoff::Backoff,
-    clock,
+    Client, clock,
     error::chain,
     limits, refs,
     typed::{Object, encode, target_of},
@@ -130,7 +128,6 @@ impl Recorder {
 
 /// Maximum number of write attempts per event.
 const TRIES_MAX: u32 = 4;
-const BACKOFF: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(5) };
 
 impl Writer {
     /// Sets how long to wait for more events before sending a batch.
@@ -215,7 +212,7 @@ impl Writer {
             });
         }
         if !batched.is_empty() {
-            tokio::time::sleep(BACKOFF.jittered(1)).await;
+            tokio::time::sleep(retry::REQUEST.delay(1)).await;
         }
         for outcome in batched.into_iter().chain(rest) {
             self.write(outcome).await;
@@ -238,7 +235,7 @@ impl Writer {
                 Err(error) if attempt == TRIES_MAX => {
                     debug!(error = chain(&error), "event dropped after repeated failures")
                 }
-                Err(_) => tokio::time::sleep(BACKOFF.jittered(attempt)).await,
+                Err(_) => tokio::time::sleep(retry::REQUEST.delay(attempt)).await,
             }
         }
     }

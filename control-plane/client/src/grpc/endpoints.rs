@@ -329,9 +329,8 @@ impl Endpoints {
     pub(super) async fn reconnect_permit(&self) -> Option<MutexGuard<'_, Instant>> {
         self.outage()?;
         let mut tried = self.watch_tried.lock().await;
-        let pause = (self.outage()? / 2).clamp(limits::WATCH_RETRY_FIRST, limits::WATCH_RETRY_MAX);
-        let pause = pause.mul_f64(rand::random_range(0.5..1.0));
-        tokio::time::sleep_until(*tried + pause).await;
+        let pause = (self.outage()? / 2).clamp(retry::RECONNECT.first(), retry::RECONNECT.max());
+        tokio::time::sleep_until(*tried + retry::jitter(pause)).await;
         *tried = Instant::now();
         Some(tried)
     }
@@ -525,10 +524,10 @@ mod tests {
             assert!(three.reconnect_permit().await.is_none());
             leaves(&three, Fault::NotCurrent);
         }
-        tokio::time::advance(limits::WATCH_RETRY_MAX * 2).await;
+        tokio::time::advance(retry::RECONNECT.max() * 2).await;
         let begin = Instant::now();
         futures::future::join_all((0..10).map(|_| async { drop(three.reconnect_permit().await) })).await;
-        assert!(begin.elapsed() >= limits::WATCH_RETRY_MAX / 2 * 9);
+        assert!(begin.elapsed() >= retry::RECONNECT.max() / 2 * 9);
         three.record_response(three.route(Access::Read));
         assert!(three.reconnect_permit().await.is_none());
     }

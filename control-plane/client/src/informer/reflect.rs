@@ -27,7 +27,6 @@ use super::{
 };
 use crate::{
     Error,
-    backoff::Backoff,
     error::chain,
     events::{EventType, Recorder},
     isolation::isolated,
@@ -91,8 +90,6 @@ impl Update {
         }
     }
 }
-
-const BACKOFF: Backoff = Backoff { first: limits::WATCH_RETRY_FIRST, max: limits::WATCH_RETRY_MAX };
 
 impl Reflector {
     /// Lists and watches the resource until shutdown or until the informer is stopped.
@@ -332,7 +329,7 @@ pub(super) fn is_logged(status: &Status, failures: u32, is_optional: bool) -> bo
 /// Returns the retry delay after `failures` consecutive failures, the last of which was `status`.
 pub(super) fn retry_delay(status: &Status, failures: u32, absent_max: Option<Duration>) -> Duration {
     if let Some(max) = absent_max.filter(|_| is_absent(status)) {
-        return Backoff { max, ..BACKOFF }.jittered(failures);
+        return retry::RECONNECT.up_to(max).delay(failures);
     }
     // Ignore `retryAfterSeconds` on a 503: the next server may be ready, and the transport paces attempts
     // during an outage.
@@ -340,7 +337,7 @@ pub(super) fn retry_delay(status: &Status, failures: u32, absent_max: Option<Dur
     let retry_after_s = details.and_then(|details| details.retry_after_seconds).unwrap_or(0);
     let retry_after = Duration::from_secs(retry_after_s.into()).min(limits::RETRY_AFTER_MAX);
     // Add jitter, because clients throttled together receive the same delay.
-    retry_after.mul_f64(rand::random_range(1.0..2.0)).max(BACKOFF.jittered(failures))
+    retry_after.mul_f64(rand::random_range(1.0..2.0)).max(retry::RECONNECT.delay(failures))
 }
 
 /// Whether the informer must relist because its resource version has been compacted, or is ahead of the

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::{Identity, Permissions, permissions::Rule};
-use crate::{Client, backoff::Backoff, limits, typed::list_all};
+use crate::{Client, limits, typed::list_all};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 /// Label on roles and bindings that names the owning plugin or plugin group.
@@ -58,21 +58,22 @@ impl Granter {
     /// Retries until the roles and bindings are stored. Cancels `tried` after the first attempt, even if it
     /// fails.
     async fn store(&self, tried: &CancellationToken) {
-        let backoff = Backoff { first: limits::GRANT_RETRY_FIRST, max: limits::GRANT_RETRY_MAX };
-        let (mut failures, mut has_warned) = (0u32, false);
+        let (mut backoff, mut has_warned) = (limits::GRANT_RETRY.backoff(), false);
         loop {
             let outcome = self.attempt().await;
             tried.cancel();
             let Err(error) = outcome else { return };
-            failures = failures.saturating_add(1);
             // Do not warn about early failures, which come from races with other servers or with the creation
             // of `kube-system`.
-            if !has_warned && is_refusal(&error) && backoff.after(failures) == limits::GRANT_RETRY_MAX {
+            if !has_warned
+                && is_refusal(&error)
+                && backoff.failures() >= limits::GRANT_FAILURES_BEFORE_WARNING
+            {
                 warn!(plugin = self.owner, %error, "cannot store the roles of a plugin; will keep trying");
                 has_warned = true;
             }
             debug!(plugin = self.owner, %error, "cannot store the roles of a plugin");
-            tokio::time::sleep(backoff.jittered(failures)).await;
+            backoff.wait().await;
         }
     }
 
@@ -244,8 +245,7 @@ fn objects(owner: &str, grant: &Grant) -> Vec<(Key, Value)> {
 /// admission webhook may block role writes until its own pods run, and those pods need the plugins in order
 /// to start.
 pub(super) async fn wait_until_effective(objects: &Arc<dyn Objects>, grant: &Grant) {
-    let backoff = Backoff { first: limits::GRANT_RETRY_FIRST, max: limits::CAMPAIGN_RETRY_MAX };
-    let (mut missing_since, mut failures) = (None, 0u32);
+    let (mut missing_since, mut backoff) = (None, retry::STARTUP.up_to(retry::FAILOVER.max()).backoff());
     for (namespace, rules) in &grant.permissions.rules {
         loop {
             match review(&**objects, namespace).await {
@@ -261,8 +261,7 @@ pub(super) async fn wait_until_effective(objects: &Arc<dyn Objects>, grant: &Gra
                     }
                 }
             }
-            failures = failures.saturating_add(1);
-            tokio::time::sleep(backoff.after(failures)).await;
+            backoff.wait().await;
         }
     }
 }

@@ -14,7 +14,7 @@ use super::{
     grant::{self, Grant},
     monitor::State,
 };
-use crate::{backoff::Backoff, limits};
+use crate::limits;
 
 /// A supervised plugin.
 pub(super) struct Member {
@@ -40,14 +40,16 @@ impl Member {
             };
             term.shutdown.run_until_cancelled(in_force).await;
         }
-        let backoff = Backoff { first: limits::RESTART_FIRST, max: limits::RESTART_MAX };
-        let (mut failures, mut streak) = (0u32, 0u32);
+        // The first delay gives informers time to see the writes that the plugin made before it failed.
+        let (mut backoff, mut streak) = (retry::RESTART.backoff(), 0u32);
         while !term.shutdown.is_cancelled() {
             let started = Instant::now();
             let context = self.context(&term);
             let informers = context.informers.clone();
             let Some(failure) = self.run_once(&term, context).await else { break };
-            failures = if started.elapsed() > limits::RESTART_MAX { 1 } else { failures.saturating_add(1) };
+            if started.elapsed() > retry::RESTART.max() {
+                backoff.reset();
+            }
             streak = if started.elapsed() > limits::STABLE_RUN_MIN { 1 } else { streak.saturating_add(1) };
             self.state.restarts.inc();
             if streak >= limits::RESIGN_FAILURES && self.may_resign() {
@@ -62,7 +64,7 @@ impl Member {
                 term.shutdown.cancel();
                 break;
             }
-            let pause = backoff.jittered(failures);
+            let pause = backoff.next_delay();
             error!(
                 plugin = self.plugin.name(),
                 error = failure,

@@ -1,18 +1,19 @@
 //! Computes a Job's backoff after pod failures. Performs no I/O.
 
+use std::time::Duration;
+
 use jiff::Timestamp;
+use retry::Policy;
 
 use crate::pods::{self, ContainerStatus, Pod};
 
-/// The initial backoff in seconds. It doubles up to the maximum, as upstream.
-const FIRST: i64 = 10;
-const MAX: i64 = 600;
+/// The backoff after pod failures, as upstream.
+const BACKOFF: Policy = Policy::exact(Duration::from_secs(10), Duration::from_secs(600));
 
 /// Returns the remaining backoff in seconds. `last` is the Unix time of the latest failure.
 pub(super) fn remaining_s(failures: i32, last: i64, now: Timestamp) -> i64 {
-    let Some(doublings) = u32::try_from(failures).ok().and_then(|n| n.checked_sub(1)) else { return 0 };
-    let wait = (FIRST << doublings.min(16)).min(MAX);
-    last.saturating_add(wait).saturating_sub(now.as_second()).max(0)
+    let Ok(failures @ 1..) = u32::try_from(failures) else { return 0 };
+    last.saturating_add_unsigned(BACKOFF.delay(failures).as_secs()).saturating_sub(now.as_second()).max(0)
 }
 
 /// Returns the remaining backoff in seconds, counting the failures since the last success.

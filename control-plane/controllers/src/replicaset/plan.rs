@@ -60,9 +60,9 @@ fn backoff(pods: &[Arc<Pod>], missing: usize, now: Timestamp) -> Option<Duration
     let created = failed.filter_map(|pod| pod.metadata.creation_timestamp.as_ref());
     let ages = created.map(|at| now.duration_since(at.0).unsigned_abs());
     let ages: Vec<Duration> = ages.filter(|age| *age < limits::REJECTED_PODS_WINDOW).collect();
-    let doublings = (ages.len() / missing).saturating_sub(1).min(limits::REJECTED_PODS_DOUBLINGS_MAX);
-    let delay = Duration::from_secs(1 << doublings).saturating_sub(ages.into_iter().min()?);
-    (doublings > 0 && !delay.is_zero()).then_some(delay)
+    let rounds = u32::try_from(ages.len() / missing).unwrap_or(u32::MAX);
+    let delay = limits::REJECTED_PODS_BACKOFF.delay(rounds).saturating_sub(ages.into_iter().min()?);
+    (rounds > 1 && !delay.is_zero()).then_some(delay)
 }
 
 /// Returns the desired replica count.

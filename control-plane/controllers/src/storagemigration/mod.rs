@@ -174,9 +174,9 @@ impl Migrator {
         let mut outcome = patch().await;
         // Retry the write instead of returning the error, which would abort the whole reconcile. Some
         // transient failures are expected among so many writes.
-        for wait in limits::MIGRATION_RETRY_WAITS {
+        for failures in 1..=limits::MIGRATION_RETRIES_MAX {
             if outcome.as_ref().is_err_and(|status| !status.is(Reason::NotFound) && !plan::is_final(status)) {
-                tokio::time::sleep(wait).await;
+                tokio::time::sleep(retry::SLOW.delay(failures)).await;
                 outcome = patch().await;
             }
         }

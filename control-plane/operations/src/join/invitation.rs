@@ -20,8 +20,6 @@ use super::{
 
 /// How long to retry an unreachable or unready server during a join or leave. It may still be starting.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Delay between retries.
-const RETRY: Duration = Duration::from_millis(250);
 
 /// The address and token needed to join a cluster.
 #[derive(Clone, Debug)]
@@ -135,6 +133,7 @@ impl Session {
     {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         let mut untrusted = 0;
+        let mut backoff = retry::FAILOVER.backoff();
         for (tries, server) in self.servers.iter().cycle().enumerate() {
             let why = match Box::pin(attempt(server)).await {
                 Ok(response) => return Ok(response),
@@ -151,7 +150,7 @@ impl Session {
             if tries + 1 == self.servers.len() {
                 info!(%why, "waiting for a server");
             }
-            tokio::time::sleep(RETRY).await;
+            backoff.wait().await;
         }
         Err(crate::http::Error::NoServer)
     }

@@ -11,10 +11,11 @@ use std::{
 };
 
 use api::protected::{CLUSTER_CA, SERVER_ENDPOINTS};
-use client::{Informers, backoff::Backoff, clock::Reading, error::chain, grpc::Remote, informer::Selection};
+use client::{Informers, clock::Reading, error::chain, grpc::Remote, informer::Selection};
 use jiff::Timestamp;
 use k8s_openapi::api::{core::v1::ConfigMap, discovery::v1::EndpointSlice};
 use parking_lot::Mutex;
+use retry::Policy;
 use tokio::{net::TcpStream, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -35,10 +36,10 @@ const RENEWAL_CHECK: Duration = Duration::from_secs(3600);
 const CLOCK_CHECK: Duration = Duration::from_secs(5);
 /// Backoff after a failed renewal. After a clock jump, renewals fail until the server has renewed its own
 /// certificates.
-const RENEWAL_RETRY: Backoff = Backoff { first: CLOCK_CHECK, max: RENEWAL_CHECK };
-/// Retry delay after failing to adopt a new CA. Each attempt may leave a CertificateSigningRequest behind for
-/// an hour.
-const CA_RETRY: Duration = Duration::from_secs(15);
+const RENEWAL_RETRY: Policy = Policy::jittered(CLOCK_CHECK, RENEWAL_CHECK);
+/// Backoff after failing to adopt a new CA. Each attempt may leave a CertificateSigningRequest behind for an
+/// hour.
+const CA_RETRY: Policy = Policy::jittered(Duration::from_secs(10), Duration::from_secs(20));
 /// The interval for polling the cached server list, and for checking for the marker file that `kontiki leave`
 /// writes.
 const FOLLOW_CHECK: Duration = Duration::from_millis(500);
@@ -50,8 +51,6 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBES_MAX: usize = 8;
 /// Retry interval while no server is reachable.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum backoff for a denied certificate request. Each request leaves an object behind for an hour.
-const CERTIFY_RETRY_MAX: Duration = Duration::from_secs(120);
 
 /// Maintains one node's certificates and server list.
 pub struct NodeMaintenance {
@@ -119,7 +118,7 @@ impl NodeMaintenance {
                 if let Err(why) = renewed {
                     warn!(error = chain(&why), "cannot renew a node certificate");
                     failures = failures.saturating_add(1);
-                    due = Instant::now() + RENEWAL_RETRY.after(failures);
+                    due = Instant::now() + RENEWAL_RETRY.delay(failures);
                 } else {
                     (due, failures) = (Instant::now() + RENEWAL_CHECK, 0);
                 }
@@ -156,6 +155,7 @@ impl NodeMaintenance {
         let mut changes = config_maps.changes();
         loop {
             changes.next().await;
+            let mut backoff = CA_RETRY.backoff();
             while let Some(found) = config_maps.protected(&CLUSTER_CA) {
                 let (announcement, options) = (Announcement::of(&found), self.options.lock().clone());
                 let reconnect = || self.reconnect();
@@ -164,7 +164,7 @@ impl NodeMaintenance {
                     break;
                 };
                 warn!(error = chain(&why), "cannot adopt the announced cluster CA");
-                tokio::time::sleep(CA_RETRY).await;
+                backoff.wait().await;
             }
         }
     }
@@ -226,7 +226,8 @@ impl NodeMaintenance {
 
     /// Obtains a serving certificate after an address change. Never returns.
     async fn certify_address(&self) {
-        let mut pause = SEARCH_INTERVAL;
+        // Each denied request leaves a CertificateSigningRequest behind for an hour.
+        let (mut pause, mut backoff) = (SEARCH_INTERVAL, retry::SLOW.backoff());
         loop {
             let options = self.options.lock().clone();
             if self.joined.is_none() || signing::certifies_address(&options) {
@@ -248,7 +249,7 @@ impl NodeMaintenance {
                         warn!(error = chain(&why), "the node has no certificate for its new address yet")
                     }
                 }
-                pause = (pause * 2).min(CERTIFY_RETRY_MAX);
+                pause = backoff.next_delay();
             }
             tokio::time::sleep(pause).await;
         }

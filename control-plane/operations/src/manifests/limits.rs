@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::backoff::Backoff;
+use retry::Policy;
 
 /// Maximum size of one file and of all files together. Large operator bundles are a few megabytes.
 pub(super) const BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -20,7 +20,7 @@ pub(super) const PRUNE_DELAY: Duration = Duration::from_secs(10);
 /// Interval between drift checks.
 pub(super) const RESYNC: Duration = Duration::from_secs(30);
 /// The backoff after an attempt to apply the manifests has errors.
-pub(super) const RETRY: Backoff = Backoff { first: POLL, max: RESYNC };
+pub(super) const RETRY: Policy = Policy::exact(POLL, RESYNC);
 /// The number of consecutive failed attempts to apply the manifests before errors are reported. The first
 /// failures are often transient, because a new CRD is not served immediately.
 pub(super) const REPORT_AFTER: u32 = 3;

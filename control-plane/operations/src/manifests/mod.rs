@@ -95,7 +95,7 @@ impl Manifests {
                 let pause = match (failures, missing) {
                     (0, 0) => (!content.manifests.is_empty()).then_some(limits::RESYNC),
                     (0, _) => Some(limits::POLL),
-                    _ => Some(limits::RETRY.after(failures)),
+                    _ => Some(limits::RETRY.delay(failures)),
                 };
                 due = pause.map(|pause| Instant::now() + pause);
                 if failures == 0 || failures >= limits::REPORT_AFTER {

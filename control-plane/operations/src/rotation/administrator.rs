@@ -118,6 +118,7 @@ async fn call_endpoint<T: DeserializeOwned>(
 ) -> Result<T, Error> {
     use crate::http::Error::{Connection, Refused};
     let (deadline, is_step) = (Instant::now() + RETRY_TIMEOUT, method == Method::POST);
+    let mut backoff = retry::BRIEF.backoff();
     loop {
         // Recreate the admin client for each request, because a CA rotation changes the CA that must issue
         // its certificate.
@@ -132,6 +133,6 @@ async fn call_endpoint<T: DeserializeOwned>(
             Err(why) if has_begun => return Err(Error::Interrupted(why)),
             Err(why) => return Err(why.into()),
         }
-        sleep(POLL).await;
+        backoff.wait().await;
     }
 }

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use api::Status;
 use futures::StreamExt as _;
+use retry::Policy;
 use store_client::{KeyRange, Kv, Revision, Watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info};
@@ -14,8 +15,8 @@ use super::{
 };
 use crate::{certificates::CertificateRole, pki::Pki};
 
-/// Retry delay after a failure.
-const RETRY: Duration = Duration::from_secs(2);
+/// Backoff after a failure. A rotation waits for every server.
+const RETRY: Policy = retry::REQUEST.up_to(Duration::from_secs(2));
 /// How long to wait for components to reload changed key files. The store checks its certificates every ten
 /// seconds, and the registry checks the encryption configuration every five.
 const SETTLING: Duration = Duration::from_secs(11);
@@ -24,12 +25,12 @@ impl Rotator {
     /// Applies rotation phases until `stop` is canceled.
     pub async fn follow(self: Arc<Self>, stop: CancellationToken) {
         let work = async {
-            let mut last_failure = String::new();
+            let (mut last_failure, mut backoff) = (String::new(), RETRY.backoff());
             loop {
                 if let Err(why) = Box::pin(self.watch(&mut last_failure)).await {
                     debug!(%why, "cannot watch the key rotation state");
                 }
-                tokio::time::sleep(RETRY).await;
+                backoff.wait().await;
             }
         };
         stop.run_until_cancelled(work).await;

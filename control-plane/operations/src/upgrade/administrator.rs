@@ -131,6 +131,7 @@ impl Administrator {
         }
         let exists = last.is_some();
         let (object, started) = (&Upgrade::manifest(&spec, last.as_ref()), Instant::now());
+        let mut backoff = retry::BRIEF.backoff();
         loop {
             let write = |api: client::Client| async move {
                 if exists { api.update(object).await } else { api.create(object).await }
@@ -138,7 +139,7 @@ impl Administrator {
             match self.admin.call(write).await {
                 Ok(_) => return Ok(spec),
                 Err(Refused { code: 404 | 405 | 503, .. }) if started.elapsed() < WRITE_RETRY_TIMEOUT => {
-                    sleep(POLL).await
+                    backoff.wait().await
                 }
                 Err(Refused { code: 409, .. }) => {
                     // An earlier attempt may have succeeded although its response was lost.
@@ -153,7 +154,7 @@ impl Administrator {
     /// Requests that the upgrade be rolled back or finalized, and removes the nodes in `skip` from it.
     #[boxed]
     pub async fn set_goal(&self, goal: Goal, skip: &[String]) -> Result<Spec, Error> {
-        let started = Instant::now();
+        let (started, mut backoff) = (Instant::now(), retry::BRIEF.backoff());
         loop {
             let Some(mut upgrade) = self.status().await? else {
                 return Err(Error::NoUpgrade);
@@ -165,7 +166,7 @@ impl Administrator {
             let patch = json!({"spec": {"goal": goal, "machines": upgrade.spec.machines}});
             match self.admin.call(|api| async move { api.merge_if_unchanged(&upgrade, patch).await }).await {
                 Err(Refused { code: 409, .. }) if started.elapsed() < WRITE_RETRY_TIMEOUT => {
-                    sleep(POLL).await
+                    backoff.wait().await
                 }
                 patched => return Ok(patched?.spec),
             }

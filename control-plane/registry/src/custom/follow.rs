@@ -67,11 +67,12 @@ pub(crate) fn follow(core: &Arc<Core>) {
         cleanups: FuturesUnordered::new(),
     };
     core.storage.spawn(async move {
+        let mut backoff = retry::STARTUP.backoff();
         loop {
             if let Err(why) = follower.watch().await {
                 tracing::debug!(%why, "the CustomResourceDefinition watch ended; restarting");
             }
-            tokio::time::sleep(limits::DEFINITIONS_RETRY).await;
+            backoff.wait().await;
         }
     });
 }

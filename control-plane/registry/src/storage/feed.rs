@@ -4,7 +4,7 @@
 //! for every resource, and consistent reads need no polling. After a leader loss, the feed resumes from the
 //! last revision it saw. If that revision was compacted, every cache is reloaded.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -68,7 +68,7 @@ impl Feed {
 
     /// Watches the store until shutdown.
     pub(super) async fn run(self, shutdown: CancellationToken) {
-        let mut pause = limits::FEED_BACKOFF_MIN;
+        let mut backoff = retry::BRIEF.backoff();
         loop {
             let before = *self.reached.borrow();
             let error = tokio::select! {
@@ -87,13 +87,12 @@ impl Feed {
                 other => tracing::debug!(%other, "the watch of the store ended; resuming"),
             }
             if *self.reached.borrow() > before {
-                pause = limits::FEED_BACKOFF_MIN;
+                backoff.reset();
             }
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = backoff.wait() => {}
             }
-            pause = next_pause(pause);
         }
     }
 
@@ -168,9 +167,4 @@ impl Feed {
             }
         }
     }
-}
-
-/// Doubles the backoff, up to the maximum.
-pub(super) fn next_pause(pause: Duration) -> Duration {
-    (pause * 2).min(limits::FEED_BACKOFF_MAX)
 }

@@ -1,9 +1,6 @@
 //! The storage handle: watch caches, their loading, and consistent reads.
 
-use std::{
-    sync::{Arc, OnceLock, atomic::Ordering},
-    time::Duration,
-};
+use std::sync::{Arc, OnceLock, atomic::Ordering};
 
 use api::Status;
 use bytes::Bytes;
@@ -18,7 +15,7 @@ use super::{
     compression::Compressor,
     encryption::{Encrypted, Encryption},
     error,
-    feed::{Caches, Feed, next_pause},
+    feed::{Caches, Feed},
     freshness::Freshness,
     horizon::Horizon,
     objects::Objects,
@@ -316,7 +313,7 @@ impl Storage {
 
     /// Loads a cache, retrying until it succeeds or is superseded.
     async fn fill(&self, cache: &Cache) {
-        let mut pause: Duration = limits::FEED_BACKOFF_MIN;
+        let mut backoff = retry::BRIEF.backoff();
         loop {
             // Wait until the store watch has started before loading the cache. The cache buffers the watch's
             // changes during the load, so none are missed.
@@ -348,8 +345,7 @@ impl Storage {
                     tracing::debug!(prefix = cache.location.prefix, %why, "cannot read the store yet")
                 }
             }
-            tokio::time::sleep(pause).await;
-            pause = next_pause(pause);
+            backoff.wait().await;
         }
     }
 }

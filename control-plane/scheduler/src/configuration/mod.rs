@@ -121,11 +121,11 @@ fn options(file: File, registry: Registry, connect: Connect<'_>) -> Result<Optio
     }
     let seconds = |written: Option<u32>, default| written.map_or(default, |s| Duration::from_secs(s.into()));
     let default = crate::queue::BACKOFF;
-    let backoff = client::backoff::Backoff {
-        first: seconds(file.pod_initial_backoff_seconds, default.first),
-        max: seconds(file.pod_max_backoff_seconds, default.max),
-    };
-    if backoff.first.is_zero() || backoff.max < backoff.first {
+    let backoff = retry::Policy::exact(
+        seconds(file.pod_initial_backoff_seconds, default.first()),
+        seconds(file.pod_max_backoff_seconds, default.max()),
+    );
+    if backoff.first().is_zero() || backoff.max() < backoff.first() {
         return Err(
             "podInitialBackoffSeconds must be greater than 0 and at most podMaxBackoffSeconds".to_owned()
         );

@@ -118,7 +118,7 @@ async fn a_lower_priority_pod_is_preempted() {
     let now = client::DeleteParams::default().grace_period(0);
     api.client.namespaced::<Pod>("ns").delete_with("low", &now).await.unwrap();
     assert_eq!(api.bound("high").await, "n");
-    assert!(begin.elapsed() < Options::default().backoff.first, "it waits for no back-off");
+    assert!(begin.elapsed() < Options::default().backoff.first(), "it waits for no back-off");
 }
 
 #[tokio::test(start_paused = true)]

@@ -16,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use client::{Informer, Informers, backoff::Backoff, error::chain};
+use client::{Informer, Informers, error::chain};
 use http::{Request, StatusCode, header};
 use hyper::upgrade::Upgraded;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -24,6 +24,7 @@ use node_agent::{LocalListener, cri};
 use operations::join::maintenance;
 use parking_lot::Mutex;
 use prometheus_text::{Format, Kind, Page};
+use retry::Policy;
 use rustix::net::sockopt::set_tcp_user_timeout;
 use tokio::{
     task::{AbortHandle, JoinSet},
@@ -45,10 +46,10 @@ const UPGRADE_TIMEOUT: Duration = Duration::from_secs(25);
 /// tells a dead link from a slow one.
 const TCP_USER_TIMEOUT_MS: u32 = 10_000;
 /// Reconnect backoff. Stays below the 5 s that a server waits for a tunnel.
-const RETRY: Backoff = Backoff { first: Duration::from_millis(200), max: Duration::from_secs(4) };
+const RETRY: Policy = retry::REQUEST.up_to(Duration::from_secs(4));
 /// Backoff after a server rejects the tunnel, as servers of older versions do. The backoff is long because
 /// each attempt costs the server a TLS handshake.
-const RETRY_REFUSED: Backoff = Backoff { first: Duration::from_secs(2), max: Duration::from_secs(60) };
+const RETRY_REFUSED: Policy = retry::SLOW.up_to(Duration::from_secs(60));
 /// Consecutive failures before logging a warning: about 30 seconds, longer than a server restart.
 const FAILURES_BEFORE_WARNING: u32 = 12;
 
@@ -165,7 +166,7 @@ impl Tunnels {
                         error = ended.err().map(|why| chain(&*why)),
                         "tunnel to server closed"
                     );
-                    failures = if started.elapsed() > RETRY.max { 1 } else { failures };
+                    failures = if started.elapsed() > RETRY.max() { 1 } else { failures };
                     RETRY
                 }
                 Err(why) => {
@@ -178,7 +179,7 @@ impl Tunnels {
                     if matches!(why, Failure::Refused(_)) { RETRY_REFUSED } else { RETRY }
                 }
             };
-            if retire.run_until_cancelled(sleep(backoff.jittered(failures))).await.is_none() {
+            if retire.run_until_cancelled(sleep(backoff.delay(failures))).await.is_none() {
                 return;
             }
         }

@@ -25,8 +25,8 @@ const AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Interval between checks of whether the kubeconfig needs renewal. It is shorter than a CA rotation phase
 /// (eleven seconds with multiple servers), so that no phase is missed.
 const CHECK: Duration = Duration::from_secs(5);
-/// Retry delay after a failed renewal.
-const RETRY: Duration = Duration::from_secs(600);
+/// Backoff after a failed renewal.
+const RETRY: retry::Policy = retry::SLOW.up_to(Duration::from_secs(600));
 
 /// Writes the kubeconfig and symlinks `~/.kube/config` to it, unless that file already exists. Returns the
 /// paths of the kubeconfig and the symlink, if any.
@@ -62,6 +62,7 @@ pub async fn renew_kubeconfig(config: Config) {
     let modified = |path: &Path| fs::metadata(path).and_then(|file| file.modified()).ok();
     let keys = config.data_dir(Role::Server).join("pki");
     let ca = [keys.join("ca.crt"), keys.join("ca.key")];
+    let mut backoff = RETRY.backoff();
     loop {
         let is_due = modified(Path::new(KUBECONFIG)).map_or(ca[0].exists(), |written| {
             fs::read_to_string(KUBECONFIG).is_ok_and(|text| is_stale(&text, client::clock::now()))
@@ -69,7 +70,9 @@ pub async fn renew_kubeconfig(config: Config) {
         });
         if is_due && let Err(why) = issue(&config) {
             warn!(error = chain(&why), "cannot renew {KUBECONFIG}");
-            tokio::time::sleep(RETRY).await;
+            backoff.wait().await;
+        } else {
+            backoff.reset();
         }
         tokio::time::sleep(CHECK).await;
     }

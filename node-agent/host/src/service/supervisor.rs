@@ -9,7 +9,7 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
-use client::{backoff::Backoff, error::chain};
+use client::error::chain;
 use operations::files::failed;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tracing::{error, info, warn};
@@ -24,7 +24,7 @@ const STOP_POLL: Duration = Duration::from_millis(20);
 /// Time that a child has to exit after SIGTERM, and again after SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Backoff for restarting a child that has exited.
-const RESTART: Backoff = Backoff { first: Duration::from_millis(500), max: Duration::from_secs(10) };
+const RESTART: retry::Policy = retry::RESTART.up_to(Duration::from_secs(10));
 /// The backoff resets after a child has run for this long.
 const STABLE: Duration = Duration::from_secs(60);
 
@@ -221,7 +221,7 @@ impl State {
 
     fn back_off(&mut self) -> Duration {
         (self.exits, self.failures) = (self.exits.saturating_add(1), self.failures.saturating_add(1));
-        let wait = RESTART.after(self.failures);
+        let wait = RESTART.delay(self.failures);
         self.next_start = Instant::now() + wait;
         wait
     }

@@ -13,7 +13,7 @@ use operations::{
     join,
     upgrade::{Connection, Spec},
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{Error, binary::Partial};
 
@@ -23,9 +23,8 @@ const SLICE: Duration = Duration::from_secs(10);
 const PART_TIME: Duration = Duration::from_secs(4);
 /// Size of the first part and of retried parts. Small enough to avoid a timeout at 8 kbit/s.
 const PART_BYTES_MIN: u64 = 64 << 10;
-/// How long requests may fail continuously, and the delay between retries.
+/// How long requests may fail continuously.
 const STALL_MAX: Duration = Duration::from_secs(120);
-const RETRY: Duration = Duration::from_secs(1);
 
 /// Serves parts of the binary.
 pub(super) trait Source: Send {
@@ -72,7 +71,7 @@ impl Download {
 
     /// Continues the download for one time slice. Returns whether the file is complete.
     pub(super) async fn advance(&mut self, source: &mut dyn Source) -> Result<bool, Error> {
-        let end = Instant::now() + SLICE;
+        let (end, mut backoff) = (Instant::now() + SLICE, retry::BRIEF.backoff());
         while self.offset < self.spec.size_bytes {
             let started = Instant::now();
             if started >= end {
@@ -91,7 +90,7 @@ impl Download {
                     return Err(Error::Stalled { progress: self.progress(), source: Box::new(why) });
                 }
                 Err(_) => {
-                    sleep(RETRY).await;
+                    backoff.wait().await;
                     self.stalled += started.elapsed();
                     self.part_bytes = PART_BYTES_MIN;
                 }
@@ -122,7 +121,8 @@ mod tests {
             let length = length.min(SIZE - offset);
             let time_ms = (length * 1000).checked_div(self.0);
             Box::pin(async move {
-                sleep(Duration::from_millis(time_ms.ok_or(operations::http::Error::NoServer)?)).await;
+                tokio::time::sleep(Duration::from_millis(time_ms.ok_or(operations::http::Error::NoServer)?))
+                    .await;
                 Ok(Bytes::from(vec![0_u8; length as usize]))
             })
         }

@@ -149,7 +149,7 @@ impl<'a> Delivery<'a> {
         } else if !is_isolated {
             self.halve(rest);
         } else if verdict == Verdict::Crashed && crashes + 1 < limits::CRASHES_MAX {
-            tokio::time::sleep(limits::RETRY.after(crashes + 1)).await;
+            tokio::time::sleep(limits::CRASH_RETRY.delay(crashes + 1)).await;
             self.parts.push((rest, crashes + 1));
         } else if was_working {
             self.drop_lines(rest.len() as u64, &why);
@@ -170,7 +170,7 @@ impl<'a> Delivery<'a> {
         } else {
             self.parts.push((part, 0));
         }
-        tokio::time::sleep(limits::RETRY.jittered(self.outages)).await;
+        tokio::time::sleep(retry::RESTART.delay(self.outages)).await;
     }
 
     fn halve(&mut self, mut part: Vec<Entry>) {

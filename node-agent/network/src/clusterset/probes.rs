@@ -123,7 +123,7 @@ impl Probes {
                     self.targets.lock().record_reply(from.ip());
                 }
                 Ok(_) => {}
-                Err(_) => tokio::time::sleep(limits::LOAD_RETRY_MIN).await,
+                Err(_) => tokio::time::sleep(limits::LOOP_PAUSE).await,
             }
         }
     }

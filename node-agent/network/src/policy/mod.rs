@@ -38,7 +38,6 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
 use async_recursion::async_recursion as boxed;
@@ -157,10 +156,10 @@ impl Handle {
     }
 }
 
-/// The loaded rules and the current retry delay.
+/// The loaded rules and the number of consecutive failures to load them.
 struct Loaded {
     rules: Option<RuleSet>,
-    retry: Duration,
+    failures: u32,
 }
 
 impl Enforcer {
@@ -214,7 +213,7 @@ impl Enforcer {
     }
 
     async fn enforce(&mut self, informers: &Informers) {
-        let mut loaded = Loaded { rules: None, retry: limits::LOAD_RETRY_MIN };
+        let mut loaded = Loaded { rules: None, failures: 0 };
         let policies = informers.get::<NetworkPolicy>();
         let mut policy_changes = policies.changes();
         policies.wait_synced().await;
@@ -229,7 +228,7 @@ impl Enforcer {
             // Clear any rules left by a previous agent.
             let failed = !self.load(RuleSet::default(), &mut loaded).await;
             tokio::select! {
-                () = sleep(loaded.retry), if failed => {}
+                () = sleep(limits::LOAD_RETRY.delay(loaded.failures)), if failed => {}
                 () = self.loader.tampered() => loaded.rules = None,
                 _ = policy_changes.next_batch() => {}
                 Some(arrival) = self.arrivals.recv() => {
@@ -255,7 +254,7 @@ impl Enforcer {
         // The informer also reports that it has synced if the API server does not serve the resource. Wait
         // for a nonzero revision, so that this case is not mistaken for an empty pod list.
         while pods.revision() == 0 {
-            sleep(limits::LOAD_RETRY_MIN).await;
+            sleep(limits::LOOP_PAUSE).await;
         }
         namespaces.wait_synced().await;
         let nodes = Peers::follow(informers);
@@ -308,7 +307,7 @@ impl Enforcer {
                 }
             }
             changed = tokio::select! {
-                () = sleep(loaded.retry), if failed => true,
+                () = sleep(limits::LOAD_RETRY.delay(loaded.failures)), if failed => true,
                 () = self.loader.tampered() => {
                     self.outages.begin(OUTAGE);
                     loaded.rules = None;
@@ -381,12 +380,12 @@ impl Enforcer {
         match outcome {
             Ok(()) => {
                 self.outages.end(OUTAGE);
-                *loaded = Loaded { rules: Some(rules), retry: limits::LOAD_RETRY_MIN };
+                *loaded = Loaded { rules: Some(rules), failures: 0 };
             }
             Err(why) => {
                 self.outages.begin(OUTAGE);
                 warn!(table = %self.options.table, error = %why, "failed to load network policy rules; rewriting the table");
-                *loaded = Loaded { rules: None, retry: (loaded.retry * 2).min(limits::LOAD_RETRY_MAX) };
+                *loaded = Loaded { rules: None, failures: loaded.failures.saturating_add(1) };
             }
         }
         loaded.rules.is_some()

@@ -124,10 +124,8 @@ pub trait Loader: Send + Sync + 'static {
 /// to the network, so the proxy's raw chain drops external packets for 127.0.0.0/8.
 const ROUTE_LOCALNET: &str = "/proc/sys/net/ipv4/conf/all/route_localnet";
 
-/// Initial retry delay after a failed transaction. Doubles up to [`RETRY_MAX`].
-const RETRY_MIN: Duration = Duration::from_millis(200);
-/// Maximum retry delay after a failed transaction.
-const RETRY_MAX: Duration = Duration::from_secs(30);
+/// Backoff after a failed transaction.
+const RETRY: retry::Policy = retry::REQUEST.up_to(Duration::from_secs(30));
 
 /// The service proxy for one node.
 pub struct Proxy {
@@ -204,7 +202,7 @@ impl Proxy {
         }
         let mut applied: Option<plan::Plan> = None;
         let mut cleaned: Option<flows::Udp> = None;
-        let (mut retry, mut reported) = (RETRY_MIN, plan::Faults::new());
+        let (mut failures, mut reported) = (0_u32, plan::Faults::new());
         let mut rechecks = tokio::time::interval(limits::SERVICES_RECHECK);
         rechecks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         refresh_machine(&mut planner).await;
@@ -229,8 +227,8 @@ impl Proxy {
                 endpoints.extend(backends(&applied.desired));
                 sweep_at.get_or_insert(tokio::time::Instant::now() + limits::UNANSWERED_FLOWS_DELAY);
             }
-            retry = if failed { (retry * 2).min(RETRY_MAX) } else { RETRY_MIN };
-            let retry_at = tokio::time::Instant::now() + retry;
+            failures = if failed { failures.saturating_add(1) } else { 0 };
+            let retry_at = tokio::time::Instant::now() + RETRY.delay(failures);
             let mut whole_at = failed.then_some(retry_at);
             let mut has_changed = false;
             while !has_changed {

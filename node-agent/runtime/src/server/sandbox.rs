@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::record::{self, SandboxRecord};
 use super::{Runtime, blocking, new_id, now_ns};
 use crate::error::{Error, Result};
-use crate::limits::{CLEANUP_RETRIES_MAX, KILL_TIMEOUT, SHIM_START_TIMEOUT};
+use crate::limits::{CLEANUP_RETRIES_MAX, CLEANUP_RETRY, KILL_TIMEOUT, SHIM_START_TIMEOUT};
 use crate::lsm::selinux;
 use crate::shim::client::Client;
 use crate::shim::protocol::{Config, Description, Request};
@@ -259,8 +259,8 @@ impl Runtime {
     /// address. The directory remains meanwhile, so that a restarted runtime continues the cleanup.
     async fn retry_cleanup(self: Arc<Self>, sandbox: Arc<Sandbox>) {
         let mut outcome = Ok(());
-        for retry in 0..CLEANUP_RETRIES_MAX {
-            tokio::time::sleep(Duration::from_secs(1 << retry)).await;
+        for failures in 1..=CLEANUP_RETRIES_MAX {
+            tokio::time::sleep(CLEANUP_RETRY.delay(failures)).await;
             outcome = self.tear_down(&sandbox).await;
             if outcome.is_ok() {
                 break;

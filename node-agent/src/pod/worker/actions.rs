@@ -203,7 +203,7 @@ impl Worker {
             // The volume is being moved or restored. Retry at a fixed interval, because exponential backoff
             // would extend the pod's downtime.
             Err(failure) if failure.is_on_hold() => {
-                self.memory.volumes_due = Some(after(self.shared.clock.now(), limits::SETUP_RETRY_MIN));
+                self.memory.volumes_due = Some(after(self.shared.clock.now(), limits::SETUP_RETRY.first()));
                 if !std::mem::replace(&mut self.memory.is_hold_reported, true) {
                     self.events().warning("FailedMount", chain(&failure));
                 }

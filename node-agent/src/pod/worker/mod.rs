@@ -153,7 +153,7 @@ impl Worker {
             last: spec::status(&pod).clone(),
             clock_read_at: shared.clock.now(),
             memory: Memory::default(),
-            setups: Retries::new(limits::SETUP_RETRY_MIN, limits::SETUP_RETRY_MAX),
+            setups: Retries::new(limits::SETUP_RETRY),
             actions: JoinSet::new(),
             keys: HashMap::new(),
             cancel: CancellationToken::new(),
@@ -185,6 +185,7 @@ impl Worker {
         let mut permit = None;
         let mut starting_since = self.is_pending().then(Instant::now);
         let mut operation = "create";
+        let mut backoff = retry::REQUEST.up_to(limits::OBSERVE_RETRY).backoff();
         loop {
             let started = Instant::now();
             self.take_input();
@@ -192,9 +193,10 @@ impl Worker {
                 self.grant();
             }
             let Some(observed) = self.observe().await else {
-                tokio::time::sleep(limits::OBSERVE_RETRY).await;
+                backoff.wait().await;
                 continue;
             };
+            backoff.reset();
             if self.is_pending() && self.last.start_time.is_none() && observed.sandboxes.is_empty() {
                 Box::pin(self.check_node_affinity()).await;
             }

@@ -43,14 +43,13 @@ pub async fn wait(shared: &Shared, volume: &Volume) -> Result<Context, Error> {
         shared.csi.changed.notify_one();
         // Waiting cannot fail, because the channel's sender lives as long as the agent.
         drop(reported.wait_for(|volumes| volumes.contains(&name)).await);
-        let mut pause = limits::ATTACH_CHECK_MIN;
+        let mut backoff = retry::RECONNECT.backoff();
         loop {
             match check_attached(shared, volume).await {
                 Ok(context) => return context,
                 Err(why) => last = why,
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(limits::ATTACH_CHECK_MAX);
+            backoff.wait().await;
         }
     };
     let found = tokio::time::timeout(limits::ATTACH_WAIT, attached).await;

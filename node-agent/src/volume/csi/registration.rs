@@ -12,12 +12,11 @@ use crate::{limits, shared::Shared};
 
 /// Creates the initial CSINode, retrying indefinitely.
 pub async fn ensure_csi_node(shared: &Shared) {
-    let mut wait = limits::STATUS_RETRY_MIN;
+    let mut backoff = retry::REQUEST.backoff();
     while let Err(error) = node::ensure_csi_node(shared).await {
         // Usually the Node is not registered yet.
         debug!(error = chain(&error), "the CSINode is not written yet");
-        tokio::time::sleep(wait).await;
-        wait = (wait * 2).min(limits::STATUS_RETRY_MAX);
+        backoff.wait().await;
     }
 }
 
@@ -96,7 +95,7 @@ pub async fn deregister(shared: &Shared, socket: &Path) {
     let Some((name, _)) = gone else { return };
     shared.csi.registered.send_modify(|all| drop(all.remove(name)));
     info!(driver = name, "a CSI driver has deregistered");
-    let mut wait = limits::PLUGIN_RETRY_MIN;
+    let mut backoff = limits::PLUGIN_RETRY.backoff();
     loop {
         let turn = shared.csi.writing.lock().await;
         // The driver may have re-registered in the meantime.
@@ -106,8 +105,7 @@ pub async fn deregister(shared: &Shared, socket: &Path) {
         let Err(error) = node::uninstall(shared, name).await else { return };
         drop(turn);
         warn!(driver = name, error = chain(&error), "cannot remove a CSI driver from the Node and CSINode");
-        tokio::time::sleep(wait).await;
-        wait = (wait * 2).min(limits::PLUGIN_RETRY_MAX);
+        backoff.wait().await;
     }
 }
 

@@ -13,23 +13,30 @@
 //!
 //! | Policy | First delay | Maximum | Use |
 //! |---|---|---|---|
+//! | [`STARTUP`] | 5 ms | 50 ms | A cheap in-process call delays the start of a server |
 //! | [`FAILOVER`] | 25 ms | 250 ms | Requests are blocked until the retry succeeds |
+//! | [`BRIEF`] | 25 ms | 1 s | The store, a disk or a port is temporarily unavailable |
 //! | [`RECONNECT`] | 100 ms | 5 s | A stream, watch or connection is reopened |
 //! | [`REQUEST`] | 200 ms | 10 s | A background request or local operation is repeated |
 //! | [`RESTART`] | 500 ms | 30 s | A component is restarted, or an external service is down |
 //! | [`SLOW`] | 1 s | 2 min | Attempts are expensive, or the cause is unlikely to clear soon |
 //!
-//! Use one of these, with [`Policy::up_to`] if a deadline requires another maximum. Schedules that users
-//! observe and Kubernetes defines, such as `CrashLoopBackOff`, use [`Policy::exact`].
+//! Use one of these, with [`Policy::up_to`] if a deadline requires another maximum. Use [`Policy::exact`]
+//! for schedules that Kubernetes defines, such as `CrashLoopBackOff`, in pure functions, and where a fixed
+//! number of attempts must span a minimum time.
 //!
 //! Jitter only shortens a delay, so a maximum is a true bound. It comes from `rand`'s thread-local generator,
 //! which the simulations seed.
 
 use std::time::Duration;
 
-/// For retries that block requests, such as those during a leader election or at startup. The maximum adds
-/// directly to the failover time.
+/// For cheap in-process calls that a starting server waits for. The maximum adds directly to the start time.
+pub const STARTUP: Policy = Policy::jittered(Duration::from_millis(5), Duration::from_millis(50));
+/// For retries that block requests, such as those during a leader election. The maximum adds directly to the
+/// failover time.
 pub const FAILOVER: Policy = Policy::jittered(Duration::from_millis(25), Duration::from_millis(250));
+/// For a resource that has few clients and usually recovers within seconds, such as the store or a port.
+pub const BRIEF: Policy = Policy::jittered(Duration::from_millis(25), Duration::from_secs(1));
 /// For reopening a stream, watch or connection. The maximum bounds how long a cache stays stale after its
 /// server has recovered.
 pub const RECONNECT: Policy = Policy::jittered(Duration::from_millis(100), Duration::from_secs(5));
@@ -143,7 +150,7 @@ mod tests {
 
     #[test]
     fn jitter_shortens_a_delay_by_up_to_half() {
-        for policy in [FAILOVER, RECONNECT, REQUEST, RESTART, SLOW] {
+        for policy in [STARTUP, FAILOVER, BRIEF, RECONNECT, REQUEST, RESTART, SLOW] {
             for (failures, full) in [(1, policy.first()), (u32::MAX, policy.max())] {
                 let delays: BTreeSet<Duration> = (0..100).map(|_| policy.delay(failures)).collect();
                 assert!(delays.len() > 50, "{policy:?}");

@@ -200,9 +200,7 @@ impl NetTransferLeader<Types> for Connection {
 
 impl NetBackoff<Types> for Connection {
     fn backoff(&self) -> Option<Backoff> {
-        let waits = std::iter::successors(Some(limits::BACKOFF_MIN), |wait| {
-            Some((*wait * 2).min(limits::BACKOFF_MAX))
-        });
-        Some(Backoff::new(waits))
+        let mut backoff = limits::PEER_RETRY.backoff();
+        Some(Backoff::new(std::iter::repeat_with(move || backoff.next_delay())))
     }
 }

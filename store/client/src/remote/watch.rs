@@ -12,9 +12,7 @@ use tonic::{Status, Streaming};
 
 use super::login::{AuthChannel, Credentials};
 use super::{RemoteKv, convert};
-use crate::limits::{
-    REMOTE_LOGINS_MAX, REMOTE_PROGRESS_INTERVAL, REMOTE_RESPONSE_BYTES_MAX, REMOTE_RETRY_INTERVAL,
-};
+use crate::limits::{REMOTE_LOGINS_MAX, REMOTE_PROGRESS_INTERVAL, REMOTE_RESPONSE_BYTES_MAX, REMOTE_RETRY};
 use crate::{Denial, Error, Revision, Watch, WatchMessage, WatchStream};
 
 /// Creates the message stream for a remote watch.
@@ -64,6 +62,7 @@ struct Connection {
 impl Remote {
     async fn message(&mut self) -> Result<WatchMessage, Error> {
         let mut lost_at: Option<Instant> = None;
+        let mut backoff = REMOTE_RETRY.backoff();
         loop {
             if let Some(message) = self.ready.pop_front() {
                 return Ok(message);
@@ -83,7 +82,7 @@ impl Remote {
                 return Err(convert::error(&lost));
             }
             tracing::debug!(%lost, next = self.next, "watch disconnected; resuming");
-            tokio::time::sleep(REMOTE_RETRY_INTERVAL).await;
+            backoff.wait().await;
         }
     }
 

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::GlobalFlags;
 use super::kv_requests::lease_id;
 use crate::Error;
-use crate::limits::RETRY_INTERVAL;
+use crate::limits::RETRY;
 use crate::output::Format;
 use crate::output::fields::Fields;
 use crate::output::{Output, base64, header};
@@ -154,12 +154,13 @@ async fn keep_alive(
 ) -> Result<(), Error> {
     let mut alive_until = Instant::now();
     let mut global = GlobalFlags { connection: global.connection.resolved().await?, ..global.clone() };
+    let mut backoff = RETRY.backoff();
     loop {
         match keep_alive_on_one(&global, lease, once, &mut alive_until, out).await {
             Err(error) if error.is_transient() && Instant::now() < alive_until => {
                 tracing::info!(%error, "lease keep-alive failed; trying the next endpoint");
                 global.connection.try_next_endpoint();
-                tokio::time::sleep(RETRY_INTERVAL).await;
+                backoff.wait().await;
             }
             ended => return ended,
         }

@@ -27,7 +27,7 @@ use super::key_flags::prefix_range;
 use super::session::interrupted;
 use crate::Error;
 use crate::connection::{AuthenticatedChannel, ConnectionFlags};
-use crate::limits::RETRY_INTERVAL;
+use crate::limits::RETRY;
 
 /// The page size for reading keys from the source.
 const PAGE_KEYS: i64 = 1000;
@@ -106,6 +106,7 @@ async fn copy(mirror: &MakeMirror, out: &mut (dyn Write + Send)) -> Result<(), E
         _ => copy.copy_existing(source_flags.kv_client(source.clone()), &mirror.prefix).await?,
     };
     let (mut next, mut source) = (revision + 1, Some(source));
+    let mut backoff = RETRY.backoff();
     loop {
         let copied = async {
             let channel = match source.take() {
@@ -126,7 +127,7 @@ async fn copy(mirror: &MakeMirror, out: &mut (dyn Write + Send)) -> Result<(), E
                 copy.batch = Batch::default();
                 copy.destination.try_next_endpoint();
                 source_flags.try_next_endpoint();
-                tokio::time::sleep(RETRY_INTERVAL).await;
+                backoff.wait().await;
             }
             ended => return ended,
         }

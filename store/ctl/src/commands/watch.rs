@@ -26,7 +26,7 @@ use super::GlobalFlags;
 use super::key_flags::KeyFlags;
 use crate::Error;
 use crate::go_strings::{quoted, split_words};
-use crate::limits::RETRY_INTERVAL;
+use crate::limits::RETRY;
 use crate::output::kv_responses;
 
 /// The capacity of the request queue. One is enough because requests are entered sequentially.
@@ -92,12 +92,13 @@ pub async fn run(
     }
     let (mut flags, mut started) = (watch.flags, false);
     let mut global = GlobalFlags { connection: global.connection.resolved().await?, ..global.clone() };
+    let mut backoff = RETRY.backoff();
     loop {
         match follow(&global, &environment, &mut flags, &mut started, out).await {
             Err(error) if started && error.is_unreachable() => {
                 tracing::info!(from = flags.rev, %error, "watch disconnected; trying the next endpoint");
                 global.connection.try_next_endpoint();
-                tokio::time::sleep(RETRY_INTERVAL).await;
+                backoff.wait().await;
             }
             ended => return ended,
         }

@@ -19,7 +19,7 @@ use super::super::Peers;
 use super::identify;
 use crate::Error;
 use crate::data_dir::{self, Identity, damage, known_peers, set_aside};
-use crate::limits::{REPLACE_PAUSE, REPLACE_RETRY_TIMEOUT, REPLACE_TIMEOUT, RETRY_INTERVAL};
+use crate::limits::{REPLACE_PAUSE, REPLACE_RETRY_TIMEOUT, REPLACE_TIMEOUT};
 use crate::options::Options;
 
 /// Prepares the directory for a new member after startup has `failed` because of corruption. If there are no
@@ -76,7 +76,7 @@ async fn request_replacement(
     let peer_url = peers.options.peer_url.clone();
     let request = ReplaceRequest { cluster_id: old.cluster_id, member: old.id.0, peer_url };
     let mut last = "no peer was contacted".to_owned();
-    let begin = Instant::now();
+    let (begin, mut backoff) = (Instant::now(), retry::BRIEF.backoff());
     // Keep retrying, because the peers must first detect that this member is down and may have to elect a
     // leader.
     while begin.elapsed() < REPLACE_RETRY_TIMEOUT {
@@ -88,7 +88,7 @@ async fn request_replacement(
                 Err(_elapsed) => last = format!("{url} did not respond"),
             }
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        backoff.wait().await;
     }
     Err(last)
 }

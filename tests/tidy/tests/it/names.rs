@@ -133,8 +133,8 @@ const RULES: &[Rule] = &[
     },
     Rule {
         tokens: &["struct Backoff"],
-        allowed: &["control-plane/client/src/backoff.rs"],
-        reason: "there is one exponential back-off: use client::backoff::Backoff",
+        allowed: &["proto/support/retry/"],
+        reason: "there is one exponential backoff: use retry::Policy",
     },
     Rule {
         tokens: &["\"µs\"", "parse::<SignedDuration>", "parse::<jiff::SignedDuration>"],
