@@ -21,6 +21,7 @@ use operations::{
 };
 use registry::{Apis, admission::AdmissionPlugin};
 use scheduler::SchedulerPlugin;
+use tasks::TaskSet;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -31,7 +32,6 @@ use crate::{
         self, Plan,
         progress::{Deadline, Progress, Startup, Timeout},
     },
-    tasks::Tasks,
 };
 
 /// Configures a server. Either [`in_memory`](Self::in_memory) or [`data_dir`](Self::data_dir) is required;
@@ -312,11 +312,11 @@ impl Builder {
         deadline: Deadline,
     ) -> Result<ControlPlane, Error> {
         let progress = Progress::default();
-        let mut startup = Startup { tasks: Tasks::new(), progress: progress.clone() };
+        let mut startup = Startup { tasks: TaskSet::new(), progress: progress.clone() };
         let spawning = progress.log_during(self.spawn_with(peer_listener, &mut startup));
         let spawned = deadline.enforce(&progress, Box::pin(spawning)).await;
         if spawned.is_err()
-            && let Err(error) = startup.tasks.shut_down().await
+            && let Err(error) = startup.tasks.shut_down(Some(crate::limits::STOP_TIMEOUT)).await
         {
             tracing::warn!(?error, "the server did not stop cleanly after a failed start");
         }
@@ -502,7 +502,7 @@ async fn when_ready(servers: Vec<ControlPlane>, deadline: Deadline) -> Result<Ve
 /// `error`.
 async fn abandon(servers: Vec<ControlPlane>, mut error: Error) -> Error {
     for server in servers {
-        if server.tasks.has_ended.is_cancelled() {
+        if server.tasks.exit_signal().is_cancelled() {
             error = server.run(CancellationToken::new()).await.err().unwrap_or(error);
         } else if let Err(error) = server.stop().await {
             tracing::warn!(?error, "the server did not stop cleanly after a failed start");

@@ -11,10 +11,11 @@ use client::{Client, grpc::Remote};
 use operations::backup;
 use operations::{ClusterAdmin, pki::Pki};
 use registry::Caller;
+use tasks::TaskSet;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use crate::{Builder, Error, start::progress::Progress, tasks::Tasks};
+use crate::{Builder, Error, limits::STOP_TIMEOUT, start::progress::Progress};
 
 /// A running server, started by a [`Builder`].
 ///
@@ -34,7 +35,7 @@ pub struct ControlPlane {
     /// Canceled when the default objects exist and the builder's CRDs are established.
     pub(crate) is_bootstrapped: CancellationToken,
     pub(crate) progress: Progress,
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: TaskSet<Error>,
 }
 
 impl ControlPlane {
@@ -58,7 +59,7 @@ impl ControlPlane {
             self.is_bootstrapped.cancelled().await;
             self.progress.log_during(Box::pin(serving)).await;
         };
-        self.tasks.has_ended.run_until_cancelled(ready).await.ok_or(Error::Ended("the server"))
+        self.tasks.exit_signal().run_until_cancelled(ready).await.ok_or(Error::Ended("the server"))
     }
 
     /// The name of this server.
@@ -134,7 +135,7 @@ impl ControlPlane {
     /// Serves until `shutdown` is canceled, then stops gracefully. Returns an error if the server fails.
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
-        self.tasks.run(shutdown).await
+        self.tasks.run(&shutdown, Some(STOP_TIMEOUT)).await.map_err(Error::of_tasks)
     }
 
     /// Stops gracefully, and releases the ports and the data directory. Watches end, and remaining clients
@@ -144,7 +145,7 @@ impl ControlPlane {
     /// still running after 30 seconds are aborted and listed in [`Error::StopTimeout`].
     #[boxed]
     pub async fn stop(self) -> Result<(), Error> {
-        self.tasks.shut_down().await
+        self.tasks.shut_down(Some(STOP_TIMEOUT)).await.map_err(Error::of_tasks)
     }
 }
 

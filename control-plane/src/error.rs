@@ -2,6 +2,7 @@
 
 use api::Status;
 use operations::pki;
+use tasks::Failure;
 
 /// Why a server could not start or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -112,6 +113,14 @@ pub enum Error {
 }
 
 impl Error {
+    pub(crate) fn of_tasks(failure: Failure<Self>) -> Self {
+        match failure {
+            Failure::Failed(error) => error,
+            Failure::Ended(task) => Self::Ended(task),
+            Failure::StopTimeout(tasks) => Self::StopTimeout { tasks },
+        }
+    }
+
     pub(crate) fn options(why: impl std::fmt::Display) -> Self {
         Self::Options(why.to_string())
     }

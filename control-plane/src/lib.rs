@@ -77,7 +77,6 @@ pub mod roles;
 #[cfg(all(feature = "simulation", target_os = "linux"))]
 pub mod simulation;
 mod start;
-mod tasks;
 #[cfg(feature = "testing")]
 pub mod testing;
 #[cfg(test)]

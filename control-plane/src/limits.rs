@@ -9,8 +9,6 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) const START_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Time allowed for a graceful stop. Draining requests and flushing the audit log can take 20 seconds.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time allowed for aborted tasks to exit. Only a task that blocks its thread needs longer.
-pub(crate) const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Poll interval while waiting for a CRD to become established. The second poll usually succeeds.
 pub(crate) const CRD_POLL: Duration = Duration::from_millis(5);

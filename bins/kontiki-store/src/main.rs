@@ -96,7 +96,7 @@ async fn run(Command { flags, action }: Command) -> anyhow::Result<()> {
         None => {}
     }
     let shutdown = CancellationToken::new();
-    tokio::spawn(cancel_on_signal(shutdown.clone())?);
+    let _signals = tasks::spawn("signal handler", cancel_on_signal(shutdown.clone())?);
     Ok(store_ctl::serve::run(flags, shutdown).await?)
 }
 

@@ -14,7 +14,6 @@ use futures::Stream;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::{lifecycle::Lifecycle, limits, reply::BoxError};
 
@@ -103,12 +102,12 @@ where
 {
     let held = Arc::new(Mutex::new(Some((items, permit))));
     let weak = Arc::downgrade(&held);
-    let timer = AbortOnDropHandle::new(tokio::spawn(async move {
+    let timer = tasks::spawn("stream deadline", async move {
         tokio::time::sleep_until(deadline).await;
         if let Some(held) = weak.upgrade() {
             *held.lock() = None;
         }
-    }));
+    });
     let mut error = Some(error);
     futures::stream::poll_fn(move |context| {
         let _timer = &timer;

@@ -104,12 +104,8 @@ pub fn send(
     let mut response = reply::empty(StatusCode::SWITCHING_PROTOCOLS.as_u16());
     let upgrade_guard = reply::UpgradeGuard::default();
     response.extensions_mut().insert(upgrade_guard.clone());
-    let closed = context.lifecycle.closed.clone();
-    context.lifecycle.tasks.spawn(async move {
-        tokio::select! {
-            () = closed.cancelled() => {}
-            () = run(upgrade, messages) => {}
-        }
+    context.lifecycle.tasks.spawn_until_stopped("WebSocket", async move {
+        run(upgrade, messages).await;
         drop(upgrade_guard);
     });
     let headers = response.headers_mut();

@@ -13,7 +13,7 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use jiff::Timestamp;
-use tokio::task::JoinSet;
+use tasks::TaskSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, warn};
 
@@ -76,9 +76,9 @@ pub(crate) async fn run<K: Key>(
     shutdown: CancellationToken,
 ) {
     queue.defer_waiting(|key| controller.last_change(key));
-    let mut tasks = JoinSet::new();
+    let tasks: TaskSet = TaskSet::new();
     for _ in 0..workers.max(1) {
-        tasks.spawn(run_worker(name, controller.clone(), queue.clone()));
+        tasks.spawn_essential_infallible(name, run_worker(name, controller.clone(), queue.clone()));
     }
     // Detect jumps of the wall clock. Most requeue delays are computed from timestamps in objects, so a jump
     // makes them wrong.
@@ -89,8 +89,7 @@ pub(crate) async fn run<K: Key>(
         }
     }
     queue.close();
-    let finish = async { while tasks.join_next().await.is_some() {} };
-    if tokio::time::timeout(limits::STEP_DOWN_TIMEOUT, finish).await.is_err() {
+    if !tasks.drain(limits::STEP_DOWN_TIMEOUT).await {
         warn!(controller = name, "workers did not finish in time and were stopped");
     }
 }
@@ -98,30 +97,19 @@ pub(crate) async fn run<K: Key>(
 async fn run_worker<K: Key>(name: &'static str, controller: Arc<dyn Reconcile<Key = K>>, queue: Queue<K>) {
     while let Some(key) = queue.next().await {
         // Run in a separate task, so that a panic on one key does not kill the worker.
-        let pass = tokio::spawn(pass(controller.clone(), key.clone()));
-        let guard = AbortOnDrop(pass.abort_handle());
-        match pass.await {
+        match tasks::spawn(name, pass(controller.clone(), key.clone())).await {
             Ok(outcome) => settle(name, &queue, &key, outcome),
             Err(failure) => {
                 error!(controller = name, ?key, %failure, "reconcile ended abnormally");
                 queue.retry(key.clone());
             }
         }
-        drop(guard);
         queue.done(&key);
     }
 }
 
 fn pass<K: Key>(controller: Arc<dyn Reconcile<Key = K>>, key: K) -> BoxFuture<'static, Result<After, Error>> {
     Box::pin(async move { controller.reconcile(&key).await })
-}
-
-struct AbortOnDrop(tokio::task::AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 fn settle<K: Key>(name: &'static str, queue: &Queue<K>, key: &K, outcome: Result<After, Error>) {

@@ -163,7 +163,7 @@ impl Site {
         let ended = self.clone().until_ended(secrets);
         if is_upgrade {
             let cut = peer.cut.clone();
-            tokio::spawn(async move {
+            tasks::detach("session check", async move {
                 cut.run_until_cancelled(ended).await;
                 cut.cancel();
             });

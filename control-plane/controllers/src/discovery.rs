@@ -96,7 +96,7 @@ pub(crate) fn cache(informers: &Informers, resource: &ApiResource) -> Arc<dyn Ba
 pub(crate) fn warm_up(client: Client, informers: Informers) {
     // This task is not tied to a leadership term, so it makes only one discovery call. If that call fails,
     // the informers start when this server first becomes leader.
-    tokio::spawn(async move {
+    tasks::detach("informer warm-up", async move {
         let Ok(Ok(discovery)) = tokio::time::timeout(limits::WARM_UP_TIMEOUT, discover(&client)).await else {
             return;
         };

@@ -115,7 +115,7 @@ impl Registry {
         core.ports();
         let core = Arc::new(core);
         custom::follow(&core);
-        core.storage.spawn(keep_complete(Arc::clone(&core)));
+        core.storage.tasks.spawn_until_stopped("cache warm-up", keep_complete(Arc::clone(&core)));
         Ok(Self { core, view: None })
     }
 

@@ -14,7 +14,7 @@ use client::{
 use k8s_openapi::api::core::v1::{ObjectReference, Pod as KubePod};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tasks::TaskSet;
 use tracing::warn;
 
 use crate::{cached_pod::CachedPod, pod::Pod, profile::Profile};
@@ -47,21 +47,19 @@ pub(crate) struct Reporter {
     client: Client,
     pods: Informer<CachedPod>,
     backlog: Arc<Mutex<Backlog>>,
-    shutdown: CancellationToken,
-    tasks: TaskTracker,
+    tasks: TaskSet,
 }
 
 impl Reporter {
     pub(crate) fn new(context: &Context, profiles: &[Profile], pods: Informer<CachedPod>) -> Self {
-        let (mut events, tasks) = (HashMap::new(), TaskTracker::new());
+        let (mut events, tasks) = (HashMap::new(), TaskSet::stopped_by(context.shutdown.clone()));
         for Profile { name, .. } in profiles {
             let (recorder, writer) =
                 Recorder::new(Client::new(Arc::clone(context.client.objects())), name, "");
-            tasks.spawn(writer.run(context.shutdown.clone()));
+            tasks.spawn("scheduler events", writer.run(context.shutdown.clone()));
             events.insert(name.clone(), recorder);
         }
-        let (backlog, shutdown) = (Arc::default(), context.shutdown.clone());
-        Self { events, client: context.client.clone(), pods, backlog, shutdown, tasks }
+        Self { events, client: context.client.clone(), pods, backlog: Arc::default(), tasks }
     }
 
     /// Records an event about a pod, with `scheduler` as the source.
@@ -107,7 +105,7 @@ impl Reporter {
         if backlog.writers < REPORTS_MAX {
             backlog.writers += 1;
             let writer = write_all(self.client.clone(), self.pods.clone(), Arc::clone(&self.backlog));
-            self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(writer));
+            self.tasks.spawn_until_stopped("pod status writer", writer);
         }
     }
 }

@@ -57,7 +57,10 @@ pub(super) fn connect(
             hyper::service::service_fn(move |request: Request<Incoming>| -> BoxFuture<'static, Reply> {
                 Box::pin(proxy.clone().forward(request.map(Body::new)))
             });
-        tokio::spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(far), service));
+        tasks::detach(
+            "proxy connection",
+            http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(far), service),
+        );
         std::future::ready(Ok::<_, io::Error>(TokioIo::new(near)))
     }))
 }

@@ -44,7 +44,6 @@ use crate::{
     control_plane::as_admin,
     crds, host,
     plugins::{self, Hosting},
-    tasks::Tasks,
 };
 
 /// See [`Builder::before_serving`](crate::Builder::before_serving).
@@ -82,9 +81,9 @@ pub(crate) struct Plan {
 
 #[boxed]
 pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<ControlPlane, Error> {
-    let (tasks, progress) = (&mut startup.tasks, startup.progress.clone());
+    let (tasks, progress) = (&startup.tasks, startup.progress.clone());
     progress.enter(StartStage::Store);
-    let (stop, this) = (tasks.stop.clone(), plan.options.operations());
+    let (stop, this) = (tasks.stop_signal().clone(), plan.options.operations());
     let (mut etcd_api, mut peer_routes) = (None, None);
     // The emulated Kubernetes version comes from the embedded store. With an external etcd, there is no
     // version emulation.
@@ -95,7 +94,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         version = upgrade::emulation::source(&server);
         peer_routes = Some(server.peer_routes());
         etcd_api = Some((handle.clone(), server.client_routes()));
-        tasks.spawn("the store", server.run(stop.clone()).map_err(Error::from).boxed());
+        tasks.spawn_essential("the store", server.run(stop.clone()).map_err(Error::from));
         (Arc::new(handle.clone()), Some(handle), None)
     } else {
         let remote = storage::connect(&plan)?;
@@ -114,13 +113,13 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         let dialer = plan.host.as_ref().map(Host::dialer);
         Box::pin(backup::fence::check(&this, store, dialer.clone())).await?;
         let watching = backup::fence::watch(this.clone(), store.clone(), dialer, stop.clone());
-        tasks.spawn("the check for a restored cluster", watching.map_err(Error::from).boxed());
+        tasks.spawn_essential("the check for a restored cluster", watching.map_err(Error::from));
         if let Some(options) = plan.backups.take() {
             let (options, all) =
                 (plan.options.backups(options), serde_json::to_value(&plan.options).unwrap_or_default());
             let service = backup::service::Service::new(options, &this, all, store.clone(), stop.clone());
             if plan.host.is_none() {
-                tasks.spawn("the backups", service.clone().run().map(Ok).boxed());
+                tasks.spawn_essential_infallible("the backups", service.clone().run());
             }
             backups = Some(service);
         }
@@ -154,7 +153,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     };
     let tidied = registry.clone();
     let tidying = stop.clone().run_until_cancelled_owned(async move { tidied.evict_past_views().await });
-    tasks.spawn("history maintenance", tidying.map(|_| Ok(())).boxed());
+    tasks.spawn_essential_infallible("history maintenance", tidying);
     let has_own_threads = plan.host.is_none() && plan.sandbox.is_none();
     let api_options = api_options(&plan)?;
     let Plan { options, in_memory, pki, ca, host, crds, mut plugins, .. } = plan;
@@ -187,7 +186,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
             let (controller, announcing) =
                 volume_backups::serve(&api, backups.options(), &this, placement, has_backup_location);
             let announcing = stop.clone().run_until_cancelled_owned(announcing);
-            tasks.spawn("the backup location", announcing.map(|_| Ok(())).boxed());
+            tasks.spawn_essential_infallible("the backup location", announcing);
             if options.controllers {
                 plugins.push(Arc::new(controller));
             }
@@ -206,7 +205,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         let rotator =
             operations::rotation::Rotator { options, registry, api, client, member, etcd, on_change }
                 .serve(&server);
-        tasks.spawn("key rotation", rotator.follow(stop.clone()).map(Ok).boxed());
+        tasks.spawn_essential_infallible("key rotation", rotator.follow(stop.clone()));
     }
     // An in-memory server cannot accept joins, because it has no key files to send to a joining server.
     if let Some((member, store)) = etcd_api.filter(|_| !in_memory) {
@@ -215,7 +214,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         if let Some(replicas) = replicas {
             let admitting = stop.clone().run_until_cancelled_owned(replicas.admit(members.clone()));
             let admitting = admitting.map(|result| result.unwrap_or(Ok(())).map_err(Error::from));
-            tasks.spawn("replica admission", admitting.boxed());
+            tasks.spawn_essential("replica admission", admitting);
         }
         if options.upgrades {
             let endpoint = upgrade::Endpoint::new(options.name.clone(), registry.clone());
@@ -225,13 +224,13 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         if host.is_none() {
             let maintaining = join::peer_url::maintain(members, address.port());
             let maintaining = stop.clone().run_until_cancelled_owned(maintaining.boxed());
-            tasks.spawn("the peer URL", maintaining.map(|_| Ok(())).boxed());
+            tasks.spawn_essential_infallible("the peer URL", maintaining);
         }
     }
     if let Some(own) = if in_memory || host.is_some() { None } else { join::server::own_address(&this)? } {
         let changed = stop.clone().run_until_cancelled_owned(own.changed());
         let changed = changed.map(|moved| moved.map_or(Ok(()), |why| Err(Error::Address(why))));
-        tasks.spawn("the address monitor", changed.boxed());
+        tasks.spawn_essential("the address monitor", changed);
     }
     #[cfg(any(feature = "history", feature = "monitoring", feature = "console"))]
     services::start(&mut services::Wiring {
@@ -244,7 +243,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         #[cfg(feature = "console")]
         kv,
         #[cfg(any(feature = "monitoring", feature = "console"))]
-        tasks: &mut *tasks,
+        tasks,
         #[cfg(any(feature = "monitoring", feature = "console"))]
         in_memory,
         #[cfg(any(feature = "monitoring", feature = "console"))]
@@ -252,18 +251,18 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         #[cfg(feature = "monitoring")]
         charts: monitoring::charts::Charts::default(),
     })?;
-    tasks.spawn("the API server", server.run(stop.clone()).map_err(Error::from).boxed());
+    tasks.spawn_essential("the API server", server.run(stop.clone()).map_err(Error::from));
     #[cfg(all(feature = "virtual-ip", target_os = "linux"))]
     if let (Some(ip), Some(store)) = (options.virtual_ip, store.clone()) {
         let probing = virtual_ip::probe(SocketAddr::new(ip, address.port()), store.clone());
         let probing = stop.clone().run_until_cancelled_owned(probing);
-        tasks.spawn("the virtual IP probe", probing.map(|_| Ok(())).boxed());
+        tasks.spawn_essential_infallible("the virtual IP probe", probing);
         let holding = virtual_ip::run(ip, store, api.clone(), stop.clone());
-        tasks.spawn("the virtual IP", holding.map(Ok).boxed());
+        tasks.spawn_essential_infallible("the virtual IP", holding);
     }
     if !in_memory {
         let renewing = certificates::renew(this.clone(), api.clone(), remote, stop.clone());
-        tasks.spawn("certificate renewal", renewing.map(Ok).boxed());
+        tasks.spawn_essential_infallible("certificate renewal", renewing);
     }
 
     let connect = host.as_ref().map_or(host::connect as Connect, |host| host.connect);
@@ -284,7 +283,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         let port = options.listen_shared.unwrap_or(address).port();
         let running = crate::clusterset::host(&options, port, &api, hosting.clone(), stop.clone());
         let ready = stop.clone().run_until_cancelled_owned(is_bootstrapped.clone().cancelled_owned());
-        tasks.spawn("the cluster set", ready.then(|_| running).map(Ok).boxed());
+        tasks.spawn_essential_infallible("the cluster set", ready.then(|_| running));
     }
     if !options.plugins {
         warn!("plugins are disabled: this server runs no scheduler or controllers");
@@ -301,7 +300,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         }
         plugins.await;
     };
-    tasks.spawn("the plugins", plugins.map(Ok).boxed());
+    tasks.spawn_essential_infallible("the plugins", plugins);
 
     let advertised = SocketAddr::new(options.advertise, options.listen_shared.unwrap_or(address).port());
     let presence = Presence::new(registry.clone(), &this, pki.ca(), advertised, connect)
@@ -313,7 +312,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
     #[cfg(feature = "rocksdb")]
     let data_dir = on_disk.map(|_| options.data_dir.clone());
     let logging = log_progress(progress.clone(), is_bootstrapped.clone(), stop.clone());
-    tasks.spawn("the startup log", logging.map(Ok).boxed());
+    tasks.spawn_essential_infallible("the startup log", logging);
     let crds = crds::Installer { definitions: crds, server_name: options.name.clone(), store: store.clone() };
     let bootstrapping = async move {
         if let Some((replicas, member)) = new_replica {
@@ -345,7 +344,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         }
         Ok::<(), Error>(())
     };
-    tasks.spawn("bootstrap", bootstrapping.boxed());
+    tasks.spawn_essential("bootstrap", bootstrapping);
     info!(server = options.name, %address, "server started");
     Ok(ControlPlane {
         name: options.name,
@@ -359,7 +358,7 @@ pub(crate) async fn start(mut plan: Plan, startup: &mut Startup) -> Result<Contr
         api,
         is_bootstrapped,
         progress: startup.progress.clone(),
-        tasks: std::mem::replace(tasks, Tasks::new()),
+        tasks: tasks.clone(),
     })
 }
 

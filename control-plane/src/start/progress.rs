@@ -4,12 +4,12 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use tasks::TaskSet;
 use tokio::time::Instant;
 
 use crate::{
     Error,
     limits::{START_LOG_INTERVAL, START_TIMEOUT},
-    tasks::Tasks,
 };
 
 /// What a starting server is waiting for.
@@ -43,7 +43,7 @@ impl fmt::Display for StartStage {
 
 /// State that outlives a failed startup, so that the tasks already spawned can be stopped.
 pub(crate) struct Startup {
-    pub(crate) tasks: Tasks,
+    pub(crate) tasks: TaskSet<crate::Error>,
     pub(crate) progress: Progress,
 }
 

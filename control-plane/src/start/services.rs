@@ -17,9 +17,9 @@ pub(crate) struct Wiring<'a> {
     /// The store that backs the API.
     #[cfg(feature = "console")]
     pub(crate) kv: std::sync::Arc<dyn store_client::Kv>,
-    /// The server's tasks. If one exits before `tasks.stop` is canceled, the server stops.
+    /// The server's tasks. If one exits before their stop signal is canceled, the server stops.
     #[cfg(any(feature = "monitoring", feature = "console"))]
-    pub(crate) tasks: &'a mut crate::tasks::Tasks,
+    pub(crate) tasks: &'a tasks::TaskSet<crate::Error>,
     /// Whether the server has no data directory.
     #[cfg(any(feature = "monitoring", feature = "console"))]
     pub(crate) in_memory: bool,
@@ -62,8 +62,8 @@ fn start_monitoring(wiring: &mut Wiring<'_>) -> Result<(), Error> {
     charts.serve(&wiring.access, prometheus);
     if !wiring.is_hosted {
         let file = (!wiring.in_memory).then(|| wiring.options.data_dir.join("charts"));
-        let sampling = charts.clone().run(wiring.access.clone(), file, wiring.tasks.stop.clone());
-        wiring.tasks.spawn("the charts", Box::pin(futures::FutureExt::map(sampling, Ok)));
+        let sampling = charts.clone().run(wiring.access.clone(), file, wiring.tasks.stop_signal().clone());
+        wiring.tasks.spawn_essential_infallible("the charts", sampling);
     }
     Ok(())
 }
@@ -83,6 +83,6 @@ fn start_console(wiring: &mut Wiring<'_>) {
         oidc,
         cluster_id: wiring.member.as_ref().map_or(0, store::Handle::cluster_id),
     };
-    let serving = console::start(options, wiring.api, wiring.kv.clone(), wiring.tasks.stop.clone());
-    wiring.tasks.spawn("the console", Box::pin(futures::FutureExt::map(serving, Ok)));
+    let serving = console::start(options, wiring.api, wiring.kv.clone(), wiring.tasks.stop_signal().clone());
+    wiring.tasks.spawn_essential_infallible("the console", serving);
 }

@@ -42,7 +42,7 @@ async fn a_single_server_restarts_with_its_data_address_and_nodes() {
     let control_plane = ControlPlane::builder().configure(|options| options.leadership_s = 3);
     let mut cluster = Cluster::builder().control_plane(control_plane).nodes(1).start().await.unwrap();
     write(&cluster, "before").await;
-    let has_ended = cluster.servers()[0].tasks.has_ended.clone();
+    let has_ended = cluster.servers()[0].tasks.exit_signal().clone();
     cluster.restart("server-1").await.unwrap();
     assert!(has_ended.is_cancelled());
     maps(&cluster).get("before").await.unwrap();
@@ -122,7 +122,7 @@ async fn a_pause_freezes_requests_and_plugins() {
 async fn a_server_that_fails_by_itself_ends_the_run_with_its_error() {
     let mut cluster = Cluster::builder().control_plane(bare()).start().await.unwrap();
     cluster.restart("server-1").await.unwrap();
-    cluster.servers[0].tasks.spawn("a task", Box::pin(async { Err(crate::Error::NotGeneric) }));
+    cluster.servers[0].tasks.spawn_essential("a task", async { Err(crate::Error::NotGeneric) });
     let ended = timeout(limits::WAIT_MAX, cluster.run()).await.unwrap();
     assert!(matches!(ended, Err(Error::ControlPlane(crate::Error::NotGeneric))), "{ended:?}");
 }

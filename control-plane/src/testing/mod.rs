@@ -176,7 +176,7 @@ impl Cluster {
     #[boxed]
     pub async fn failed(&self) {
         let ends: Vec<_> =
-            self.servers.iter().map(|server| Box::pin(server.tasks.has_ended.cancelled())).collect();
+            self.servers.iter().map(|server| Box::pin(server.tasks.exit_signal().cancelled())).collect();
         // After a failed restart, there may be no servers left.
         if !ends.is_empty() {
             select_all(ends).await;
@@ -192,7 +192,7 @@ impl Cluster {
 
     /// Removes a server that has failed, if there is one, and returns its error.
     async fn take_failure(&mut self) -> Option<Error> {
-        let index = self.servers.iter().position(|server| server.tasks.has_ended.is_cancelled())?;
+        let index = self.servers.iter().position(|server| server.tasks.exit_signal().is_cancelled())?;
         self.servers.remove(index).run(CancellationToken::new()).await.err().map(Error::from)
     }
 }

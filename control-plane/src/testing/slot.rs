@@ -68,7 +68,7 @@ impl Slot {
         let spawning = process.runtime().spawn(async move {
             let listener = TcpListener::bind(link).await.map_err(Error::Port)?;
             // No handle is kept, because the task ends when the server's runtime shuts down.
-            tokio::spawn(network::link(listener, index, member, partition));
+            tasks::detach("peer link", network::link(listener, index, member, partition));
             builder.spawn().await.map_err(Error::from)
         });
         let spawned =

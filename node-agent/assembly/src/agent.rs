@@ -9,7 +9,6 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use client::{Client, Informers, Supervisor, events::Recorder, grpc::Remote};
-use futures::FutureExt as _;
 use network::{dns_redirect::DnsRedirect, firewall, policy::Enforcer, proxy};
 use node_agent::cri;
 use operations::{
@@ -18,7 +17,7 @@ use operations::{
     join::maintenance::{self, NodeMaintenance},
     settings::{Component, ranges},
 };
-use tokio::task::JoinSet;
+use tasks::{Failure, TaskSet};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -88,9 +87,6 @@ impl Error {
     }
 }
 
-/// The tasks of a node. Each returns its name and its result.
-type Parts = JoinSet<(&'static str, Result<(), Error>)>;
-
 /// A running node. It requires root, and `main` must call [`run_subprocess`](crate::run_subprocess) first.
 ///
 /// ```no_run
@@ -106,8 +102,7 @@ type Parts = JoinSet<(&'static str, Result<(), Error>)>;
 /// # }
 /// ```
 pub struct Agent {
-    parts: Parts,
-    stop: CancellationToken,
+    parts: TaskSet<Error>,
     handle: node_agent::agent::Handle,
     _lock: Option<std::fs::File>,
 }
@@ -121,8 +116,8 @@ impl Agent {
         let lock = maintenance::lock(&options.operations())?;
         let connection = Arc::new(Remote::connect(&options.servers, &options.tls()?)?);
         let objects = Arc::new(Guard::new(connection.clone(), &options.data_dir, &options.name));
-        let stop = CancellationToken::new();
-        let mut parts = Parts::new();
+        let parts = TaskSet::new();
+        let stop = parts.stop_signal().clone();
 
         let (socket, pod_network, stream_handler) = match &options.container_runtime_endpoint {
             Some(socket) => (socket.clone(), None, None),
@@ -131,8 +126,8 @@ impl Agent {
                 let socket = of.socket.clone();
                 let server = runtime::Server::start(of).await?;
                 let (network, stream_handler) = (server.pod_network(), server.stream_handler());
-                parts.spawn(async move {
-                    ("the container runtime", server.serve(ending).await.map_err(Error::from))
+                parts.spawn_essential("the container runtime", async move {
+                    server.serve(ending).await.map_err(Error::from)
                 });
                 (socket, Some(network), Some(stream_handler))
             }
@@ -153,14 +148,14 @@ impl Agent {
             files: [options.client_certificate.clone(), options.server_certificate.clone()],
             failed_renewals: maintenance.failed_renewals.clone(),
         };
-        parts.spawn(async move {
-            ("certificate renewal", maintenance.run(of, ending).await.map_err(Error::from))
+        parts.spawn_essential("certificate renewal", async move {
+            maintenance.run(of, ending).await.map_err(Error::from)
         });
         let own_address = operations::join::node::own_address(&options.operations())?;
         if let Some(own) = own_address.clone() {
             let changed = stop.clone().run_until_cancelled_owned(own.changed());
-            parts.spawn(async move {
-                ("the address monitor", changed.await.map_or(Ok(()), |moved| Err(Error::from(moved))))
+            parts.spawn_essential("the address monitor", async move {
+                changed.await.map_or(Ok(()), |moved| Err(Error::from(moved)))
             });
         }
         let health = proxy::Health::default();
@@ -174,9 +169,9 @@ impl Agent {
             let of = resolver::dns_options(&options, dns_address);
             let dns = dns_process::start(of, &options.data_dir, feed, stop.clone());
             let dns = dns.await.map_err(Error::Dns)?;
-            parts.spawn(async move { ("cluster DNS", dns.await.map_err(Error::Dns)) });
+            parts.spawn_essential("cluster DNS", async move { dns.await.map_err(Error::Dns) });
             let (outages, ending) = (outages.clone(), stop.clone());
-            spawn(&mut parts, "the cluster DNS rules", async move {
+            parts.spawn_essential_infallible("the cluster DNS rules", async move {
                 ending.run_until_cancelled(redirect.maintain(dns_address, &outages)).await
             });
         } else {
@@ -188,14 +183,14 @@ impl Agent {
         let (recorder, events) = Recorder::new(Client::new(objects.clone()), "service-proxy", &options.name);
         if has_proxy {
             let serving = health.clone().serve(options.name.clone(), informers.clone(), stop.clone());
-            spawn(&mut parts, "the service proxy health server", serving);
+            parts.spawn_essential_infallible("the service proxy health server", serving);
             // This task exits when the last recorder is dropped, and only proxies keep one.
-            spawn(&mut parts, "the service proxy event recorder", events.run(stop.clone()));
+            parts.spawn_essential_infallible("the service proxy event recorder", events.run(stop.clone()));
         }
         let remote_nodes = RemoteNodes::new(&options);
         let (remote, of, ending) = (remote_nodes.clone(), informers.clone(), stop.clone());
         let client = Client::new(objects.clone());
-        spawn(&mut parts, "the tunnel to other clusters", async move {
+        parts.spawn_essential_infallible("the tunnel to other clusters", async move {
             ending.run_until_cancelled(Box::pin(remote.run(&client, &of))).await
         });
         for proxy in options.proxies() {
@@ -205,14 +200,14 @@ impl Agent {
             }
             let proxy = proxy.with_recorder(recorder.clone()).with_reachability(remote_nodes.reachability());
             let (proxy, of, ending) = (proxy.reporting_to(health.clone()), informers.clone(), stop.clone());
-            spawn(&mut parts, "the service proxy", async move { proxy.run(of, ending).await });
+            parts.spawn_essential_infallible("the service proxy", async move { proxy.run(of, ending).await });
         }
         let (needs, ending) = (options.firewall(), stop.clone());
-        spawn(&mut parts, "the firewall check", async move {
+        parts.spawn_essential_infallible("the firewall check", async move {
             ending.run_until_cancelled(warn_of_firewalls(needs)).await
         });
         let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
-        spawn(&mut parts, "load balancers", async move {
+        parts.spawn_essential_infallible("load balancers", async move {
             network::load_balancer::run(name, of, has_proxy.then_some(health), ending).await
         });
         let policies = if options.disable.contains(&Component::NetworkPolicy) {
@@ -229,7 +224,7 @@ impl Agent {
                 // A proxy started by a previous agent may already be listening on these ports.
                 policies.set_proxy_ports(&options.ingress_ports, &[]);
             }
-            spawn(&mut parts, "network policies", async move {
+            parts.spawn_essential_infallible("network policies", async move {
                 tokio::join!(writer.run(ending.clone()), enforcer.run(of, ending))
             });
             Some(policies)
@@ -246,13 +241,13 @@ impl Agent {
                     server.with_ports_handler(Box::new(move |tcp, udp| policies.set_proxy_ports(tcp, udp)));
             }
             let (metrics, ending) = (server.metrics(), stop.clone());
-            spawn(&mut parts, "ingress", async move { server.run(ending).await });
+            parts.spawn_essential_infallible("ingress", async move { server.run(ending).await });
             Arc::new(move |text| text.push_str(&metrics.to_string()))
         };
         {
             let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
             let (client, is_built_in) = (Client::new(objects.clone()), options.has_built_in_network());
-            spawn(&mut parts, "network settings", async move {
+            parts.spawn_essential_infallible("network settings", async move {
                 let published = peers::publish(&name, public_key.as_deref(), is_built_in, &client, &of);
                 ending.run_until_cancelled(Box::pin(published)).await;
             });
@@ -260,7 +255,7 @@ impl Agent {
         if let Some(network) = pod_network {
             let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
             let outages = outages.clone();
-            spawn(&mut parts, "routes", async move {
+            parts.spawn_essential_infallible("routes", async move {
                 let kept =
                     async { tokio::join!(peers::follow(&name, &network, &of), network.maintain(&outages)) };
                 ending.run_until_cancelled(kept).await;
@@ -302,7 +297,7 @@ impl Agent {
         let log_pipeline = crate::log_pipeline::LogPipeline::open(&options, &of)?;
         #[cfg(feature = "pod-logs")]
         if let Some(log_pipeline) = log_pipeline.clone() {
-            spawn(&mut parts, "log retention", log_pipeline.run(stop.clone()));
+            parts.spawn_essential_infallible("log retention", log_pipeline.run(stop.clone()));
         }
         let agent = node_agent::AgentPlugin::new(Box::new(move || {
             let agent = node_agent::Agent::new(of.clone(), objects.clone(), runtime.clone())?;
@@ -324,13 +319,13 @@ impl Agent {
         }))?;
         let handle = agent.handle();
         let ending = stop.clone();
-        spawn(&mut parts, "the tunnels to the servers", async move {
+        parts.spawn_essential_infallible("the tunnels to the servers", async move {
             ending.run_until_cancelled(tunnels.run()).await
         });
         let running = supervisor.plugin(agent).prepare(stop.clone()).map_err(Error::options)?;
-        spawn(&mut parts, "the node agent", running);
+        parts.spawn_essential_infallible("the node agent", running);
         info!(node = options.name, address = %options.address, "node started");
-        Ok(Self { parts, stop, handle, _lock: lock })
+        Ok(Self { parts, handle, _lock: lock })
     }
 
     /// Waits until the node has reported that it is ready.
@@ -341,28 +336,13 @@ impl Agent {
 
     /// Runs until `shutdown` is canceled or a task fails. Pods keep running in either case.
     #[boxed]
-    pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), Error> {
-        let first = tokio::select! {
-            () = shutdown.cancelled() => None,
-            ended = self.parts.join_next() => ended,
-        };
-        self.stop.cancel();
-        let mut result = match first {
-            None => Ok(()),
-            Some(Ok((part, Ok(())))) => Err(Error::Ended(part)),
-            Some(Ok((_, failed))) => failed,
-            Some(Err(_)) => Err(Error::Ended("a task that panicked")),
-        };
-        while let Some(ended) = self.parts.join_next().await {
-            result = result.and(ended.map_or(Err(Error::Ended("a task that panicked")), |(_, ended)| ended));
-        }
-        result
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
+        self.parts.run(&shutdown, None).await.map_err(|failure| match failure {
+            Failure::Failed(error) => error,
+            Failure::Ended(part) => Error::Ended(part),
+            Failure::StopTimeout(_) => unreachable!("the shutdown has no time limit"),
+        })
     }
-}
-
-/// Spawns an infallible task.
-fn spawn(parts: &mut Parts, name: &'static str, part: impl Future + Send + 'static) {
-    parts.spawn(part.map(move |_| (name, Ok(()))));
 }
 
 /// Interval between host firewall checks. The check repeats because Docker, which adds firewall rules, may
@@ -404,7 +384,7 @@ pub async fn clean_up(options: Options) -> Result<(), Error> {
         let server = runtime::Server::start(of.clone()).await?;
         let network = server.pod_network();
         let stop = CancellationToken::new();
-        let serving = tokio::spawn(server.serve(stop.clone()));
+        let serving = tasks::run_to_completion("the container runtime", server.serve(stop.clone()));
         let removed = remove_sandboxes(&of.socket).await;
         stop.cancel();
         serving.await.map_err(|_| Error::Ended("the container runtime"))??;

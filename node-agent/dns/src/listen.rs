@@ -9,13 +9,13 @@ use std::{
 
 use fair_share::{Budget, Limits, Tenant};
 use listener::{Connection, Listener};
+use tasks::TaskSet;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream, UdpSocket},
     sync::Semaphore,
     time::{sleep, timeout},
 };
-use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use crate::{
@@ -48,7 +48,7 @@ impl Sockets {
 }
 
 /// Serves UDP queries. Cancel-safe: each received query runs in a task tracked by `tasks`.
-pub(crate) async fn udp(socket: UdpSocket, handler: &Arc<Handler>, tasks: &TaskTracker) {
+pub(crate) async fn udp(socket: UdpSocket, handler: &Arc<Handler>, tasks: &TaskSet) {
     let (socket, slots) = (Arc::new(socket), Arc::new(Semaphore::new(limits::UDP_QUERIES_MAX)));
     let mut buffer = vec![0; limits::UDP_BYTES_MAX.into()];
     while let Ok(slot) = slots.clone().acquire_owned().await {
@@ -57,7 +57,7 @@ pub(crate) async fn udp(socket: UdpSocket, handler: &Arc<Handler>, tasks: &TaskT
             continue;
         };
         let (query, socket, handler) = (buffer[..length].to_vec(), socket.clone(), handler.clone());
-        tasks.spawn(async move {
+        tasks.spawn("DNS query", async move {
             if let Some(answer) = handler.answer(client.ip(), &query, Transport::Udp).await
                 && let Err(why) = socket.send_to(&answer, client).await
             {
@@ -69,7 +69,7 @@ pub(crate) async fn udp(socket: UdpSocket, handler: &Arc<Handler>, tasks: &TaskT
 }
 
 /// Serves TCP connections. Cancel-safe: each accepted connection runs in a task tracked by `tasks`.
-pub(crate) async fn tcp(socket: TcpListener, handler: &Arc<Handler>, tasks: &TaskTracker) {
+pub(crate) async fn tcp(socket: TcpListener, handler: &Arc<Handler>, tasks: &TaskSet) {
     let mut listener = Listener::new(socket, listener::Limits::queueing(limits::TCP_CONNECTIONS_MAX));
     let clients =
         Budget::new(Limits::fixed(limits::TCP_CONNECTIONS_MAX, limits::TCP_CONNECTIONS_PER_CLIENT_MAX));
@@ -80,7 +80,7 @@ pub(crate) async fn tcp(socket: TcpListener, handler: &Arc<Handler>, tasks: &Tas
             continue;
         };
         let handler = handler.clone();
-        tasks.spawn(async move {
+        tasks.spawn("DNS connection", async move {
             while exchange(&mut stream, client.ip(), &handler).await.is_ok() {}
             drop((client_slot, permit));
         });

@@ -10,14 +10,15 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use hickory_server::proto::rr::Name;
+use tasks::TaskSet;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::UnixStream,
     sync::watch,
     task::JoinSet,
-    time::{sleep, timeout},
+    time::sleep,
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
@@ -124,7 +125,7 @@ impl Server {
     /// Serves until shutdown, then drains in-flight queries. The sockets stay open.
     #[boxed]
     pub async fn serve(&self, sockets: &[Sockets], shutdown: CancellationToken) -> io::Result<()> {
-        let (tasks, mut listeners) = (TaskTracker::new(), JoinSet::new());
+        let (tasks, mut listeners) = (TaskSet::new(), JoinSet::new());
         for sockets in sockets {
             let ((udp, tcp), handler, tasks) = (sockets.register()?, self.handler.clone(), tasks.clone());
             listeners.spawn(async move {
@@ -134,10 +135,9 @@ impl Server {
         info!(addresses = ?self.options.listen, "serving cluster DNS");
         shutdown.run_until_cancelled(self.follow_resolv_conf()).await;
         listeners.shutdown().await;
-        tasks.close();
         // Ignore a drain timeout: only persistent TCP connections last that long, and their clients
         // reconnect.
-        _ = timeout(limits::DRAIN_TIMEOUT, tasks.wait()).await;
+        tasks.drain(limits::DRAIN_TIMEOUT).await;
         Ok(())
     }
 

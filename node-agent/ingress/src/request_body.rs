@@ -75,7 +75,7 @@ impl Drop for ClientBody {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let discard = async move { while let Some(Ok(_)) = body.frame().await {} };
-            runtime.spawn(timeout(limits::DISCARD_TIMEOUT, discard));
+            tasks::detach_on(&runtime, "request body discard", timeout(limits::DISCARD_TIMEOUT, discard));
         }
     }
 }

@@ -17,11 +17,9 @@ use routes::{
     port::Port,
 };
 use serde::{Deserialize, Serialize};
+use tasks::{Task, TaskSet};
 use tokio::net::UnixStream;
-use tokio_util::{
-    sync::{CancellationToken, DropGuard},
-    task::{AbortOnDropHandle, TaskTracker},
-};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
     channel, limits,
@@ -47,7 +45,7 @@ pub struct Worker {
     address: IpAddr,
     proxy: Arc<Proxy>,
     terminator: Arc<Terminator>,
-    tasks: TaskTracker,
+    tasks: TaskSet,
     tcp: Open,
     udp: Open,
     /// Listening sockets inherited from the previous proxy process, held until the agent's first update shows
@@ -55,7 +53,7 @@ pub struct Worker {
     inherited: Vec<TcpListener>,
     materials: HashMap<Source, Arc<Material>>,
     patterns: pattern::Cache,
-    _sweeper: AbortOnDropHandle<()>,
+    _sweeper: Task,
 }
 
 impl Worker {
@@ -63,17 +61,17 @@ impl Worker {
     pub fn new(settings: &Settings) -> io::Result<Self> {
         let proxy = Arc::new(Proxy::new(settings.trusted_proxies.clone(), settings.memory_bytes));
         let swept = Arc::clone(&proxy);
-        let sweeper = AbortOnDropHandle::new(tokio::spawn(async move {
+        let sweeper = tasks::spawn("ingress sweeper", async move {
             loop {
                 tokio::time::sleep(limits::IDLE_TIMEOUT).await;
                 swept.sweep();
             }
-        }));
+        });
         Ok(Self {
             address: settings.address,
             proxy,
             terminator: Arc::new(Terminator::new()?),
-            tasks: TaskTracker::new(),
+            tasks: TaskSet::new(),
             tcp: Open::new(),
             udp: Open::new(),
             inherited: Vec::new(),
@@ -104,8 +102,7 @@ impl Worker {
     pub async fn drain(self) {
         let tasks = self.tasks.clone();
         drop(self);
-        tasks.close();
-        if tokio::time::timeout(limits::DRAIN_TIMEOUT, tasks.wait()).await.is_err() {
+        if !tasks.drain(limits::DRAIN_TIMEOUT).await {
             tracing::warn!("drain timed out with requests still in flight");
         }
     }
@@ -121,9 +118,9 @@ impl Worker {
         let mut inherited = std::mem::take(&mut self.inherited);
         self.serve(plan.ports, &mut tcp, |socket| {
             let at = inherited.iter().position(|one| one.local_addr().is_ok_and(|own| own == socket.address));
-            self.tasks.spawn(socket.run_tcp(at.map(|at| inherited.swap_remove(at))));
+            self.tasks.spawn("ingress TCP port", socket.run_tcp(at.map(|at| inherited.swap_remove(at))));
         });
-        self.serve(plan.udp_ports, &mut udp, |socket| drop(self.tasks.spawn(socket.run_udp())));
+        self.serve(plan.udp_ports, &mut udp, |socket| self.tasks.spawn("ingress UDP port", socket.run_udp()));
         (self.tcp, self.udp) = (tcp, udp);
     }
 

@@ -12,8 +12,8 @@ use rustix::{
         sockopt,
     },
 };
+use tasks::Task;
 use tokio::io::{Interest, unix::AsyncFd};
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::limits;
 
@@ -112,7 +112,7 @@ pub fn find(within: &[u8], kind: u16) -> Option<&[u8]> {
 }
 
 /// Opens an rtnetlink connection, which closes when the returned task is dropped.
-pub fn connect() -> io::Result<(rtnetlink::Handle, AbortOnDropHandle<()>)> {
+pub fn connect() -> io::Result<(rtnetlink::Handle, Task)> {
     let (connection, handle, _) = rtnetlink::new_connection()?;
-    Ok((handle, AbortOnDropHandle::new(tokio::spawn(connection))))
+    Ok((handle, tasks::spawn("netlink connection", connection)))
 }

@@ -13,10 +13,8 @@ use k8s_openapi::api::{
     storage::v1::CSIDriver,
 };
 use parking_lot::RwLock;
-use tokio::{
-    sync::{Semaphore, mpsc, watch},
-    task::JoinSet,
-};
+use tasks::TaskSet;
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
@@ -280,49 +278,53 @@ impl Agent {
         });
         let port = self.server.as_ref().map_or(0, Server::port);
         info!(node = shared.options.node_name, port, "the node agent is starting");
-        let mut parts: JoinSet<&'static str> = JoinSet::new();
-        spawn(&mut parts, "events", writer.lingering(limits::EVENT_LINGER).run(shutdown.clone()));
-        spawn(&mut parts, "progress", progress_writer.run(shutdown.clone()));
-        spawn(&mut parts, "statuses", reporter.run(client, shutdown.clone()));
+        let parts: TaskSet = TaskSet::stopped_by(shutdown.clone());
+        parts.spawn_essential_infallible(
+            "events",
+            writer.lingering(limits::EVENT_LINGER).run(shutdown.clone()),
+        );
+        parts.spawn_essential_infallible("progress", progress_writer.run(shutdown.clone()));
+        parts.spawn_essential_infallible("statuses", reporter.run(client, shutdown.clone()));
         let heartbeat = lease::run(Arc::clone(&shared), self.prober, shutdown.clone());
-        spawn(&mut parts, "lease", heartbeat);
+        parts.spawn_essential_infallible("lease", heartbeat);
         let registrar = Registrar::new(Arc::clone(&shared), port, self.ready);
-        spawn(&mut parts, "node", registrar.run(shutdown.clone()));
+        parts.spawn_essential_infallible("node", registrar.run(shutdown.clone()));
         let (orders, order_receiver) = mpsc::channel(limits::ORDERS_MAX);
         let supervisor = Supervisor::new(Arc::clone(&shared), pods.clone(), order_receiver);
         if !self.is_simulated {
-            spawn_upkeep(&mut parts, &shared, &pods, orders, &shutdown)?;
+            spawn_upkeep(&parts, &shared, &pods, orders, &shutdown)?;
             let devices = device::registration::run(Arc::clone(&shared), device_plugins, shutdown.clone());
-            spawn(&mut parts, "device plugins", devices);
+            parts.spawn_essential_infallible("device plugins", devices);
         }
-        spawn(&mut parts, "pods", supervisor.run(shutdown.clone()));
-        spawn(&mut parts, "volumes", gc::volumes::run(Arc::clone(&shared), shutdown.clone()));
+        parts.spawn_essential_infallible("pods", supervisor.run(shutdown.clone()));
+        parts.spawn_essential_infallible("volumes", gc::volumes::run(Arc::clone(&shared), shutdown.clone()));
         #[cfg(target_os = "linux")]
         if let Some(engine) = self.volume_engine {
             let own = Selection::of_fields(&format!("spec.nodeName={}", shared.options.node_name));
             let tasks = informers.separate().select(own).usually_absent();
-            spawn(
-                &mut parts,
+            parts.spawn_essential_infallible(
                 "volume tasks",
                 crate::backup::run(Arc::clone(&shared), engine, pods.clone(), tasks, shutdown.clone()),
             );
         }
         if let Some(server) = self.server {
-            spawn(&mut parts, "server", server.run(Arc::clone(&shared), pods, shutdown.clone()));
+            parts.spawn_essential_infallible(
+                "server",
+                server.run(Arc::clone(&shared), pods, shutdown.clone()),
+            );
         }
-        let first = parts.join_next().await;
+        let first = parts.first_exit().await;
         if !shutdown.is_cancelled() {
-            let part = first.and_then(Result::ok).unwrap_or("unknown");
-            return Err(Error::TaskEnded(part));
+            return Err(Error::TaskEnded(first));
         }
-        while parts.join_next().await.is_some() {}
+        parts.wait().await;
         Ok(())
     }
 }
 
 /// Spawns the tasks that maintain the local machine.
 fn spawn_upkeep(
-    parts: &mut JoinSet<&'static str>,
+    parts: &TaskSet,
     shared: &Arc<Shared>,
     pods: &Informer<Pod>,
     orders: mpsc::Sender<StopRequest>,
@@ -333,32 +335,23 @@ fn spawn_upkeep(
     let soft = SoftThresholds::parse(&options.eviction_soft, &options.eviction_soft_grace_period)?;
     let (shared, shutdown) = (|| Arc::clone(shared), || shutdown.clone());
     #[cfg(target_os = "linux")]
-    spawn(
-        parts,
+    parts.spawn_essential_infallible(
         "machine shutdown",
         crate::node::shutdown::run(shared(), pods.clone(), orders.clone(), shutdown()),
     );
-    spawn(parts, "eviction", Watchdog::new(shared(), pods.clone(), orders, hard, soft).run(shutdown()));
-    spawn(parts, "plugin watcher", plugin_watcher::run(shared(), shutdown()));
-    spawn(parts, "pod resources", pod_resources::run(shared(), pods.clone(), shutdown()));
-    spawn(parts, "volume maintenance", csi::maintenance::run(shared(), pods.clone(), shutdown()));
-    spawn(parts, "cgroups", qos_cgroups::run(shared(), shutdown()));
-    spawn(parts, "CPUs", cpu::reconcile::run(shared(), shutdown()));
-    spawn(parts, "images", gc::images::run(shared(), shutdown()));
-    spawn(parts, "logs", gc::logs::run(shared(), pods.clone(), shutdown()));
+    parts.spawn_essential_infallible(
+        "eviction",
+        Watchdog::new(shared(), pods.clone(), orders, hard, soft).run(shutdown()),
+    );
+    parts.spawn_essential_infallible("plugin watcher", plugin_watcher::run(shared(), shutdown()));
+    parts.spawn_essential_infallible("pod resources", pod_resources::run(shared(), pods.clone(), shutdown()));
+    parts.spawn_essential_infallible(
+        "volume maintenance",
+        csi::maintenance::run(shared(), pods.clone(), shutdown()),
+    );
+    parts.spawn_essential_infallible("cgroups", qos_cgroups::run(shared(), shutdown()));
+    parts.spawn_essential_infallible("CPUs", cpu::reconcile::run(shared(), shutdown()));
+    parts.spawn_essential_infallible("images", gc::images::run(shared(), shutdown()));
+    parts.spawn_essential_infallible("logs", gc::logs::run(shared(), pods.clone(), shutdown()));
     Ok(())
-}
-
-/// Spawns a task that must run for the agent's lifetime. The task returns its name when it exits.
-fn spawn(
-    parts: &mut JoinSet<&'static str>,
-    name: &'static str,
-    part: impl Future<Output = ()> + Send + 'static,
-) {
-    // Box the future to avoid storing it twice in the task.
-    let part = Box::pin(part);
-    parts.spawn(async move {
-        part.await;
-        name
-    });
 }

@@ -37,8 +37,9 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use k8s_openapi::api::core::v1::Pod;
 use listener::{Connection, Limits, Listener, Socket};
+use tasks::TaskSet;
 use tokio::{io::AsyncWriteExt as _, net::TcpListener};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 pub use self::in_process::{LocalListener, StreamHandler};
@@ -79,15 +80,13 @@ impl Server {
                 return;
             }
         };
-        let tasks = TaskTracker::new();
-        let routes =
-            Arc::new(Routes::new(shared, pods, self.stream_handler, tasks.clone(), shutdown.clone()));
+        let tasks = TaskSet::stopped_by(shutdown.clone());
+        let routes = Arc::new(Routes::new(shared, pods, self.stream_handler, tasks.clone()));
         let pending_max = limits::SERVER_UNVERIFIED_CONNECTIONS_MAX;
         let limits = Limits { pending_max, ..Limits::evicting(limits::SERVER_CONNECTIONS_MAX) };
         let identity = Arc::new(self.identity);
         let serve = move |client| serve(client, Arc::clone(&identity), Arc::clone(&routes));
         Listener::new(sockets, limits).serve(shutdown.cancelled(), serve).await;
-        tasks.close();
         tasks.wait().await;
     }
 }

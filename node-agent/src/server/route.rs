@@ -11,9 +11,9 @@ use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
 use hyper::body::{Frame, Incoming};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use serde_json::json;
+use tasks::TaskSet;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     bearer::Reviews,
@@ -36,8 +36,7 @@ pub struct Routes {
     shared: Arc<Shared>,
     pods: Informer<Pod>,
     stream_handler: Option<StreamHandler>,
-    tasks: TaskTracker,
-    shutdown: CancellationToken,
+    tasks: TaskSet,
     sampler: Sampler,
     reviews: Reviews,
     revoked: Informer<ConfigMap>,
@@ -79,18 +78,16 @@ impl Routes {
         shared: Arc<Shared>,
         pods: Informer<Pod>,
         stream_handler: Option<StreamHandler>,
-        tasks: TaskTracker,
-        shutdown: CancellationToken,
+        tasks: TaskSet,
     ) -> Self {
         let by_name = Selection::of_fields(&format!("metadata.name={}", revocation::NAME));
-        let informers = Informers::new(Arc::clone(shared.client.objects()), shutdown.clone());
+        let informers = Informers::new(Arc::clone(shared.client.objects()), tasks.stop_signal().clone());
         let revoked = informers.select(by_name.within(revocation::NAMESPACE));
         Self {
             shared,
             pods,
             stream_handler,
             tasks,
-            shutdown,
             sampler: Sampler::default(),
             reviews: Reviews::default(),
             revoked,
@@ -191,15 +188,12 @@ impl Routes {
         let pod = lookup::pod(&self.shared, &self.pods, namespace, pod, "").await?;
         let log = lookup::log(&self.shared, &pod, container, options.previous).await?;
         let (sender, receiver) = mpsc::channel::<std::io::Result<Bytes>>(limits::LOG_CHUNKS_MAX);
-        let (runtime, shutdown) = (Arc::clone(&self.shared.runtime), self.shutdown.clone());
-        self.tasks.spawn(async move {
-            let copy = async {
-                // Report the error by aborting the body. Sending fails if the client has disconnected.
-                if let Err(e) = logs::copy(&log, &options, &*runtime, &sender).await {
-                    let _ = sender.send(Err(e)).await;
-                }
-            };
-            shutdown.run_until_cancelled(copy).await;
+        let runtime = Arc::clone(&self.shared.runtime);
+        self.tasks.spawn_until_stopped("log stream", async move {
+            // Report the error by aborting the body. Sending fails if the client has disconnected.
+            if let Err(e) = logs::copy(&log, &options, &*runtime, &sender).await {
+                let _ = sender.send(Err(e)).await;
+            }
         });
         let frames = ReceiverStream::new(receiver).map(|chunk| chunk.map(Frame::data));
         Ok(response("text/plain", BodyExt::boxed_unsync(StreamBody::new(frames))))
@@ -268,7 +262,7 @@ impl Routes {
     async fn open_stream(&self, request: Request<Incoming>, url: &str) -> Result<Response<Body>, Fault> {
         match &self.stream_handler {
             Some(handler) => stream::hand_over(request, url, handler),
-            None => stream::proxy(request, url, &self.tasks, &self.shutdown).await,
+            None => stream::proxy(request, url, &self.tasks).await,
         }
     }
 }

@@ -6,8 +6,8 @@ use http_body_util::BodyExt;
 use http_client::relay::Relay;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use tasks::TaskSet;
 use tokio::net::TcpStream;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
 use super::{
@@ -32,8 +32,7 @@ pub fn hand_over(
 pub async fn proxy(
     mut request: Request<Incoming>,
     url: &str,
-    tasks: &TaskTracker,
-    shutdown: &CancellationToken,
+    tasks: &TaskSet,
 ) -> Result<Response<Body>, Fault> {
     let gateway =
         |e: &dyn std::fmt::Display| Fault::new(StatusCode::BAD_GATEWAY, format!("stream {url}: {e}"));
@@ -46,9 +45,8 @@ pub async fn proxy(
     stream.set_nodelay(true).map_err(|e| gateway(&e))?;
     let handshake = http_client::handshake(Box::new(stream)).await;
     let (mut sender, connection) = handshake.map_err(|e| gateway(&e))?;
-    let token = shutdown.clone();
-    tasks.spawn(async move {
-        if let Some(Err(e)) = token.run_until_cancelled(connection).await {
+    tasks.spawn_until_stopped("runtime connection", async move {
+        if let Err(e) = connection.await {
             debug!(error = %e, "the streaming connection to the runtime failed");
         }
     });
@@ -59,10 +57,7 @@ pub async fn proxy(
         return Ok(Response::from_parts(parts, body.map_err(std::io::Error::other).boxed_unsync()));
     }
     let (near, far) = (hyper::upgrade::on(&mut request), hyper::upgrade::on(&mut response));
-    let token = shutdown.clone();
-    tasks.spawn(async move {
-        token.run_until_cancelled(splice(near, far)).await;
-    });
+    tasks.spawn_until_stopped("stream relay", splice(near, far));
     let (parts, _) = response.into_parts();
     Ok(Response::from_parts(parts, full("")))
 }

@@ -111,7 +111,7 @@ struct Shared {
 /// The join handle of the running writer.
 enum Running {
     Thread(thread::JoinHandle<()>),
-    Task(tokio::task::JoinHandle<()>),
+    Task(tasks::Completion),
 }
 
 /// The last purged entry and the last entry of the log.
@@ -155,7 +155,7 @@ impl Log {
                 let thread = thread::Builder::new().name("raft-log".into()).spawn(run);
                 Running::Thread(thread.map_err(|error| Error::storage("starting the log writer", error))?)
             }
-            Work::Inline => Running::Task(tokio::spawn(async move {
+            Work::Inline => Running::Task(tasks::run_to_completion("log writer", async move {
                 writer.run_inline(directory.disk).await;
                 drop(lock);
             })),

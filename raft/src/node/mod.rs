@@ -285,7 +285,7 @@ impl Drop for Node {
         // `drop` cannot await, so stop the group in a task, which has a timeout. Without a runtime, the group
         // has already stopped.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            drop(runtime.spawn(async move { group.stop().await }));
+            tasks::detach_on(&runtime, "Raft stop", async move { group.stop().await });
         }
     }
 }

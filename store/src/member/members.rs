@@ -262,7 +262,9 @@ fn new_member(peer_url: String) -> (MemberId, Member) {
 async fn in_task<T: Send + 'static>(
     change: impl Future<Output = Result<T, MembershipError>> + Send + 'static,
 ) -> Result<T, MembershipError> {
-    tokio::spawn(change).await.map_err(|error| Error::Internal(error.to_string()))?
+    tasks::run_to_completion("membership change", change)
+        .await
+        .map_err(|error| Error::Internal(error.to_string()))?
 }
 
 /// Adds a replacement for a damaged member, then removes the damaged one. Safe to retry after an

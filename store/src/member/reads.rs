@@ -103,9 +103,9 @@ impl Handle {
                 // End the stream with an error, so that the client does not mistake the partial response for
                 // a complete one.
                 let sender = sender.clone();
-                runtime.spawn(
-                    async move { sender.send_timeout(Err(stopped), STREAM_SEND_TIMEOUT).await.is_ok() },
-                );
+                tasks::detach_on(&runtime, "end of stream", async move {
+                    sender.send_timeout(Err(stopped), STREAM_SEND_TIMEOUT).await.is_ok()
+                });
                 ControlFlow::Break(())
             }
         }

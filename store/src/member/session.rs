@@ -67,7 +67,7 @@ impl Handle {
             sequence: Arc::default(),
             _end: Arc::new(ended.clone().drop_guard()),
         };
-        self.shared.runtime.spawn(async move {
+        tasks::detach_on(&self.shared.runtime, "session", async move {
             ended.run_until_cancelled(keep_alive(&member, lease, ttl, requested)).await;
             ended.cancel();
             if let Err(error) = revoke(&member, lease).await {
@@ -140,7 +140,8 @@ impl Session {
         let ended = self.ended.child_token();
         let release = ended.clone().drop_guard();
         let (sender, acquired) = oneshot::channel();
-        self.member.shared.runtime.spawn(self.clone().hold(name, value, sender, ended.clone()));
+        let holding = self.clone().hold(name, value, sender, ended.clone());
+        tasks::detach_on(&self.member.shared.runtime, "lock", holding);
         let key = acquired.await.unwrap_or(Err(LockError::Lost))?;
         Ok(Lock { key, ended, _release: release, session: self.clone() })
     }

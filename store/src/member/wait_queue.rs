@@ -88,7 +88,7 @@ impl QueueKey {
         let (sender, receiver) = oneshot::channel();
         let (handle, name) = (handle.clone(), Bytes::copy_from_slice(name));
         // Run in a task, so that the key is still cleaned up if the caller is canceled during the put.
-        tokio::spawn(async move {
+        tasks::detach("queue key creation", async move {
             let put = async {
                 let lease = match lease {
                     LeaseId(0) => handle.lease_grant(LeaseId(0), SESSION_TTL_S).await?.id,
@@ -281,7 +281,7 @@ impl Drop for DeleteOnDrop {
         let (handle, target) = (self.handle.clone(), Target::ModRevision(self.written));
         let untouched = Compare { keys: KeyRange::Key(key.clone()), target, order: Order::Equal };
         // If this fails, the key is deleted when its lease ends.
-        tokio::spawn(async move {
+        tasks::detach("queue key deletion", async move {
             let delete = Txn { compare: vec![untouched], success: vec![Op::delete(key)], failure: vec![] };
             if let Err(error) = retry_briefly(&handle, || handle.txn(delete.clone())).await {
                 tracing::debug!(%error, "failed to delete a queue key; it will expire with its lease");

@@ -45,7 +45,7 @@ pub fn shutdown_token() -> io::Result<CancellationToken> {
     let mut hangup = signal(SignalKind::hangup())?;
     let token = CancellationToken::new();
     let stop = token.clone();
-    tokio::spawn(async move {
+    tasks::detach("signal handler", async move {
         loop {
             tokio::select! {
                 _ = interrupt.recv() => break,

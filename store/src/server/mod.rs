@@ -14,7 +14,7 @@ mod listeners;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
-use tokio::task::JoinSet;
+use tasks::Failure;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
@@ -131,7 +131,7 @@ impl Server {
         let scratch = scratch.filter(|_| !options.peer_url.ends_with(":0"));
         let (raft, peer_service) = (node.handle(), node.service());
 
-        let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
+        let (tasks, stop) = (Tasks::new(), CancellationToken::new());
         let parts = Parts {
             options: options.clone(),
             identity,
@@ -148,16 +148,21 @@ impl Server {
         let (raft_stop, peers_stop) = (stop.clone(), CancellationToken::new());
         let raft_has_ended = peers_stop.clone().drop_guard();
         let member = handle.clone();
-        tasks.spawn(async move {
+        tasks.spawn_essential("Raft", async move {
             let ended = node.run(raft_stop).await;
             drop(raft_has_ended);
             ended.map_err(Error::from).inspect_err(|error| background::fail(&member, error))
         });
-        tasks.spawn(lease_renewals.run(handle.clone(), stop.clone()));
-        background::start(&mut tasks, &handle);
+        tasks.spawn_essential("lease renewals", lease_renewals.run(handle.clone(), stop.clone()));
+        background::start(&tasks, &handle);
         for certificates in [&client_certificates, &peer_certificates].into_iter().flatten() {
             let certificates = certificates.clone();
-            background::spawn(&mut tasks, &handle, Box::pin(certificates.watch(CERTIFICATE_RELOAD_INTERVAL)));
+            background::spawn(
+                &tasks,
+                &handle,
+                "certificate reload",
+                Box::pin(certificates.watch(CERTIFICATE_RELOAD_INTERVAL)),
+            );
         }
 
         let services = Services::new(&handle);
@@ -173,9 +178,9 @@ impl Server {
             peers_stop,
             stop,
         }
-        .listen(&mut tasks, listeners)?;
+        .listen(&tasks, listeners)?;
         bootstrap::bootstrap_cluster(&handle).await?;
-        background::start_upgrades(&mut tasks, &handle, has_bootstrapped);
+        background::start_upgrades(&tasks, &handle, has_bootstrapped);
         Ok(Self {
             handle,
             has_bootstrapped,
@@ -211,16 +216,14 @@ impl Server {
     /// Serves until `shutdown` is canceled, then stops gracefully. Returns an error if a fatal failure
     /// stopped the member (invariant S7).
     #[boxed]
-    pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), Error> {
-        let first = tokio::select! {
-            () = shutdown.cancelled() => None,
-            ended = self.tasks.join_next() => ended,
-        };
+    pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
+        shutdown.run_until_cancelled(self.tasks.first_exit()).await;
         self.handle.begin_stop();
-        let mut result = first.map_or(Ok(()), flatten_join_result);
-        while let Some(next) = self.tasks.join_next().await {
-            result = result.and(flatten_join_result(next));
-        }
+        let result = self.tasks.shut_down(None).await.map_err(|failure| match failure {
+            Failure::Failed(error) => error,
+            Failure::Ended(task) => Error::Task { detail: format!("{task} ended abnormally") },
+            Failure::StopTimeout(_) => unreachable!("the shutdown has no time limit"),
+        });
         let machine = self.handle.machine();
         let engine = machine.engine().clone();
         let closed = run_blocking(machine.work(), move || engine.close()).await;
@@ -239,13 +242,9 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         // Abort first, or Raft would start a graceful shutdown and transfer leadership.
-        self.tasks.abort_all();
+        self.tasks.abort();
         self.handle.begin_stop();
     }
-}
-
-fn flatten_join_result(ended: Result<Result<(), Error>, tokio::task::JoinError>) -> Result<(), Error> {
-    ended.unwrap_or_else(|error| Err(Error::Task { detail: error.to_string() }))
 }
 
 /// Opens the database of the member.

@@ -136,11 +136,12 @@ fn decode<T: DeserializeOwned>(json: &[u8]) -> Option<T> {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::time::Duration;
-
-    use std::sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
+    use std::{
+        sync::{
+            Arc,
+            atomic::{AtomicBool, Ordering},
+        },
+        time::Duration,
     };
 
     use async_trait::async_trait;

@@ -20,9 +20,10 @@ use registry::{Caller, Registry};
 use rustls::ClientConfig;
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
+use tasks::TaskSet;
 use tokio::io::BufWriter;
 use tokio_rustls::TlsConnector;
-use tokio_util::{io::InspectReader, task::TaskTracker};
+use tokio_util::io::InspectReader;
 
 use crate::{
     dialer::{self, Dialer, Placement, explain},
@@ -42,7 +43,7 @@ static POD_TLS: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
 pub struct NodeClient {
     tls: ArcSwapOption<ClientConfig>,
     dialer: Arc<Dialer>,
-    tasks: TaskTracker,
+    tasks: TaskSet,
     /// Per-node limits on the number of concurrent streams that users open, such as logs and exec.
     streams: Mutex<HashMap<String, Budget>>,
 }
@@ -60,7 +61,7 @@ pub struct Address {
 
 impl NodeClient {
     /// Creates a client whose connections run on `tasks`. Without `tls`, connecting to a node agent fails.
-    pub fn new(tls: Option<Arc<ClientConfig>>, dialer: Arc<Dialer>, tasks: TaskTracker) -> Self {
+    pub fn new(tls: Option<Arc<ClientConfig>>, dialer: Arc<Dialer>, tasks: TaskSet) -> Self {
         Self { tls: ArcSwapOption::new(tls), dialer, tasks, streams: Mutex::default() }
     }
 
@@ -130,7 +131,7 @@ impl NodeClient {
         let (sender, connection) = http_client::handshake(Box::new(stream))
             .await
             .map_err(|e| Status::unavailable(format!("error dialing backend: {e}")))?;
-        self.tasks.spawn(async move {
+        self.tasks.spawn("node connection", async move {
             if let Err(error) = connection.await {
                 tracing::debug!(%error, "a connection to a node ended");
             }

@@ -74,12 +74,8 @@ pub async fn join_if_upgraded(
     *response.headers_mut() = backend_response.headers().clone();
     let upgrade_guard = reply::UpgradeGuard::default();
     response.extensions_mut().insert(upgrade_guard.clone());
-    let closed = context.lifecycle.closed.clone();
-    context.lifecycle.tasks.spawn(async move {
-        tokio::select! {
-            () = closed.cancelled() => {}
-            () = join(client, backend) => {}
-        }
+    context.lifecycle.tasks.spawn_until_stopped("upgraded connection", async move {
+        join(client, backend).await;
         drop(upgrade_guard);
     });
     Ok(response)

@@ -101,7 +101,10 @@ struct Lifetime {
 
 impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Lifetime {
     fn execute(&self, task: F) {
-        tokio::spawn(timeout_at(self.expires, self.close.clone().run_until_cancelled_owned(Box::pin(task))));
+        tasks::detach(
+            "tunnel connection",
+            timeout_at(self.expires, self.close.clone().run_until_cancelled_owned(Box::pin(task))),
+        );
     }
 }
 
@@ -128,7 +131,10 @@ impl Tunnels {
             close: context.lifecycle.closed.child_token(),
             expires: Instant::now() + left.min(limits::TUNNEL_AGE_MAX),
         };
-        tokio::spawn(self.clone().run_registered(node, hyper::upgrade::on(&mut request), lifetime));
+        tasks::detach(
+            "tunnel",
+            self.clone().run_registered(node, hyper::upgrade::on(&mut request), lifetime),
+        );
         let mut response = reply::empty(101);
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         response.headers_mut().insert(header::UPGRADE, HeaderValue::from_static(PROTOCOL));

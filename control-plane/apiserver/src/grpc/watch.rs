@@ -21,8 +21,9 @@ use futures::{
 };
 use proto::objects as wire;
 use registry::{Event, EventKind, WatchOptions, WatchStream};
+use tasks::Task;
 use tokio::sync::SemaphorePermit;
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
 use super::{Call, aggregated, convert, pod_addresses::View, resource};
@@ -74,9 +75,13 @@ impl Multiplexer {
                 self.stops.insert(id, stop.clone());
                 // Open the watch in a separate task. Otherwise, a client that stops reading would stall the
                 // setup while the watch holds a priority and fairness seat.
-                let opening =
-                    self.call.handler.lifecycle.tasks.spawn(open(Arc::clone(&self.call), start, stop));
-                self.watches.push(Watch { id, state: State::Opening(AbortOnDropHandle::new(opening)) });
+                let opening = self
+                    .call
+                    .handler
+                    .lifecycle
+                    .tasks
+                    .spawn_owned("watch setup", open(Arc::clone(&self.call), start, stop));
+                self.watches.push(Watch { id, state: State::Opening(opening) });
             }
             wire::watch_request::Action::Stop(_) => self.stops.get(&id)?.cancel(),
         }
@@ -126,7 +131,7 @@ struct Watch {
 }
 
 enum State {
-    Opening(AbortOnDropHandle<Result<OpenWatch, Status>>),
+    Opening(Task<Result<OpenWatch, Status>>),
     Open(OpenWatch),
     Ending(Option<Box<Status>>),
     Ended,

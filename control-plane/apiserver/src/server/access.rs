@@ -134,9 +134,9 @@ impl Access {
         from.is_nested = true;
         let (ours, theirs) = tokio::io::duplex(limits::LOCAL_CHANNEL_BYTES);
         let tasks = chain.lifecycle.tasks.clone();
-        tasks.spawn(connection::serve(chain, theirs, from));
+        tasks.spawn("nested connection", connection::serve(chain, theirs, from));
         let (mut sender, driving) = http_client::handshake(Box::new(ours)).await.map_err(|_| stopping())?;
-        tasks.spawn(driving);
+        tasks.spawn("nested client", driving.map(drop));
         let response = sender.send_request(request.map(http_client::full)).await.map_err(|_| stopping())?;
         Ok(response.map(boxed_body))
     }

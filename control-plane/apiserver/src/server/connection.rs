@@ -11,12 +11,12 @@ use hyper_util::{
 };
 use listener::Permit;
 use rustls_pki_types::CertificateDer;
+use tasks::TaskSet;
 use tokio::{
     io::{AsyncRead, AsyncWrite, Interest},
     net::TcpStream,
     sync::Notify,
 };
-use tokio_util::task::TaskTracker;
 
 use super::{
     HandlerChain, drain::Drain, revocable::Revocable, throttle::Throttle, tls::Settings,
@@ -229,14 +229,14 @@ pub async fn serve(
 /// their audit events. It also counts them for the throttle.
 #[derive(Clone)]
 struct Tracked {
-    tasks: TaskTracker,
+    tasks: TaskSet,
     throttle: Throttle,
 }
 
 impl<F: Future<Output: Send> + Send + 'static> Executor<F> for Tracked {
     fn execute(&self, request: F) {
         let charge = self.throttle.charge_stream();
-        self.tasks.spawn(request.map(move |_| drop(charge)));
+        self.tasks.spawn("request", request.map(move |_| drop(charge)));
     }
 }
 

@@ -85,9 +85,9 @@ impl HandlerChain {
         registry.set_webhooks(Arc::new(webhook::Caller::new(services, dialer.clone())));
         let (auditor, audit_webhook) = Auditor::open(&options.audit, &metrics)?;
         if let Some(audit_webhook) = audit_webhook {
-            // Spawn the audit webhook sender outside the task tracker, because it must outlive all other
+            // Spawn the audit webhook sender outside the task set, because it must outlive all other
             // tasks to deliver their final audit events.
-            tokio::spawn(audit_webhook.run());
+            tasks::detach("audit webhook", audit_webhook.run());
         }
         let auditor = Arc::new(auditor);
         let flow_control =

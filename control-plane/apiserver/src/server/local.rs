@@ -21,7 +21,7 @@ pub fn channel(chain: Weak<HandlerChain>, requester: Identity) -> Channel {
         let connection = Connection::local(requester.clone());
         let (ours, theirs) = tokio::io::duplex(limits::LOCAL_CHANNEL_BYTES);
         let tasks = chain.lifecycle.tasks.clone();
-        tasks.spawn(connection::serve(chain, ours, connection));
+        tasks.spawn("local connection", connection::serve(chain, ours, connection));
         ready(Ok(TokioIo::new(theirs)))
     });
     Endpoint::from_static("http://local").http2_adaptive_window(true).connect_with_connector_lazy(connect)

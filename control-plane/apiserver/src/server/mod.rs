@@ -200,32 +200,38 @@ impl Server {
             readiness.rules_filled.clone(),
             shutdown.clone(),
         );
-        lifecycle.tasks.spawn(rules);
+        lifecycle.tasks.spawn("RBAC policy", rules);
         let (ours, ending) = (readiness.clone(), shutdown.clone());
-        lifecycle.tasks.spawn(async move {
+        lifecycle.tasks.spawn("revocations", async move {
             ending.run_until_cancelled(ours.revocations.follow(&ours.registry)).await;
         });
-        lifecycle.tasks.spawn(flow_control::follow(
-            readiness.flow_control.clone(),
-            chain.registry.clone(),
-            shutdown.clone(),
-        ));
-        lifecycle.tasks.spawn(type_checking::follow(chain.registry.clone(), shutdown.clone()));
+        lifecycle.tasks.spawn(
+            "flow control",
+            flow_control::follow(readiness.flow_control.clone(), chain.registry.clone(), shutdown.clone()),
+        );
+        lifecycle
+            .tasks
+            .spawn("policy type checks", type_checking::follow(chain.registry.clone(), shutdown.clone()));
         let client_ca = handle.options.client_ca.clone();
-        lifecycle.tasks.spawn(aggregation::follow(chain.aggregator.clone(), client_ca, shutdown.clone()));
+        lifecycle
+            .tasks
+            .spawn("aggregation", aggregation::follow(chain.aggregator.clone(), client_ca, shutdown.clone()));
         if let Some(path) = handle.options.authentication_config.clone() {
             let (own, proxy) = (handle.options.service_account_issuers(), handle.options.http_proxy.clone());
             let authenticator = chain.authenticator.clone();
-            lifecycle.tasks.spawn(reload::follow(path, shutdown.clone(), move |text| {
-                let issuers = jwt::Issuers::read(text, &own, &proxy).map_err(|why| why.to_string())?;
-                authenticator.trust(issuers);
-                Ok(())
-            }));
+            lifecycle.tasks.spawn(
+                "authentication reload",
+                reload::follow(path, shutdown.clone(), move |text| {
+                    let issuers = jwt::Issuers::read(text, &own, &proxy).map_err(|why| why.to_string())?;
+                    authenticator.trust(issuers);
+                    Ok(())
+                }),
+            );
         }
         if let Some(path) = handle.options.authorization_config.clone() {
             let authorizer = readiness.authorizer.clone();
             let apply = move |text: &str| authorizer.reload(text);
-            lifecycle.tasks.spawn(reload::follow(path, shutdown.clone(), apply));
+            lifecycle.tasks.spawn("authorization reload", reload::follow(path, shutdown.clone(), apply));
         }
         let pool = Pool::new(Limits {
             pending_max: handle.options.unauthenticated_connections_max,
@@ -245,13 +251,12 @@ impl Server {
         };
         tokio::join!(accepting, sharing);
         lifecycle.closing.cancel();
-        lifecycle.tasks.close();
-        if tokio::time::timeout(limits::DRAIN_TIMEOUT, lifecycle.tasks.wait()).await.is_err() {
+        if !lifecycle.tasks.drain(limits::DRAIN_TIMEOUT).await {
             tracing::warn!("requests were still open at the drain timeout");
         }
         lifecycle.closed.cancel();
         // Canceled requests finish promptly. Wait for their audit events.
-        if tokio::time::timeout(limits::CUT_OFF_TIMEOUT, lifecycle.tasks.wait()).await.is_err() {
+        if !lifecycle.tasks.drain(limits::CUT_OFF_TIMEOUT).await {
             tracing::warn!("requests did not finish after cancellation");
         }
         chain.auditor.close().await;
@@ -273,7 +278,7 @@ impl Handle {
     pub fn serve_connection(&self, stream: Box<dyn Transport>, remote: SocketAddr, caller: Caller) {
         let mut from = Connection::local(Identity { caller }.authenticated());
         from.remote = Some(remote);
-        self.chain.lifecycle.tasks.spawn(connection::serve(self.chain.clone(), stream, from));
+        self.chain.lifecycle.tasks.spawn("connection", connection::serve(self.chain.clone(), stream, from));
     }
 
     /// Returns the API as a tower service, to mount in an axum or tonic server.
@@ -343,6 +348,6 @@ async fn accept(socket: TcpListener, handle: &Handle, pool: &Pool, shutdown: &Ca
     let mut listener = Listener::with_pool(socket, pool.clone());
     while let Some(accepted) = shutdown.run_until_cancelled(listener.next()).await {
         let serving = connection::serve_tls(handle.chain.clone(), handle.tls.current(), accepted);
-        handle.chain.lifecycle.tasks.spawn(serving);
+        handle.chain.lifecycle.tasks.spawn("connection", serving);
     }
 }

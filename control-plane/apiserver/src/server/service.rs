@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use http::{Request, Response};
 use http_body::{Frame, SizeHint};
-use tokio_util::{sync::WaitForCancellationFutureOwned, task::task_tracker::TaskTrackerToken};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 use tonic::{body::Body, server::NamedService, transport::server::TcpConnectInfo};
 
 use super::{HandlerChain, connection::Connection, handler_chain::is_grpc};
@@ -56,7 +56,7 @@ impl ApiService {
             .get::<SocketAddr>()
             .copied()
             .or_else(|| extensions.get::<TcpConnectInfo>()?.remote_addr());
-        let (closed, in_flight) = (chain.lifecycle.closed.clone(), chain.lifecycle.tasks.token());
+        let (closed, in_flight) = (chain.lifecycle.closed.clone(), chain.lifecycle.tasks.guard());
         Box::pin(async move {
             let response = closed.run_until_cancelled(Box::pin(chain.handle(&from, request))).await;
             Ok(match response {
@@ -98,7 +98,7 @@ fn unavailable(is_grpc: bool) -> Response<Body> {
 fn until_closed(
     response: reply::Response,
     closed: WaitForCancellationFutureOwned,
-    in_flight: TaskTrackerToken,
+    in_flight: tasks::Guard,
 ) -> Response<Body> {
     response.map(|body| Body::new(UntilClosed { body, closed: Box::pin(closed), _in_flight: in_flight }))
 }
@@ -109,7 +109,7 @@ struct UntilClosed {
     body: reply::Body,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Makes a graceful shutdown wait for this response and its audit event.
-    _in_flight: TaskTrackerToken,
+    _in_flight: tasks::Guard,
 }
 
 impl http_body::Body for UntilClosed {

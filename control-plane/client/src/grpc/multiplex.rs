@@ -20,8 +20,9 @@ use api::{
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use proto::objects::{self as wire, watch_request::Action};
+use tasks::Task;
 use tokio::{sync::Notify, time::Instant};
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::sync::CancellationToken;
 
 use super::{convert, status, stream};
 use crate::limits;
@@ -43,7 +44,7 @@ pub(super) fn is_suitable(options: &WatchOptions) -> bool {
 pub(super) struct SharedStream {
     table: Arc<Table>,
     left: CancellationToken,
-    _reader: AbortOnDropHandle<()>,
+    _reader: Task,
 }
 
 /// A handle to one watch on a shared stream. Dropping the handle stops the watch.
@@ -94,7 +95,7 @@ impl SharedStream {
         let requests = opened.requests.clone();
         let table = Arc::new(Table { state: Mutex::new(state), requests, stopping: Notify::new() });
         let left = opened.route.left.clone();
-        let reader = AbortOnDropHandle::new(tokio::spawn(read(Arc::clone(&table), opened)));
+        let reader = tasks::spawn("watch stream", read(Arc::clone(&table), opened));
         Watch { id: stream::FIRST_WATCH_ID, stream: Arc::new(Self { table, left, _reader: reader }) }
     }
 

@@ -15,8 +15,9 @@ use api::{
 };
 use async_recursion::async_recursion as boxed;
 use parking_lot::Mutex;
+use tasks::TaskSet;
 use tokio::sync::watch;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     Cached, Informer, PartialObject, Shared,
@@ -68,9 +69,8 @@ pub struct Informers {
 
 struct Factory {
     objects: Arc<dyn Objects>,
-    shutdown: CancellationToken,
     mode: Mode,
-    tasks: TaskTracker,
+    tasks: TaskSet,
     recorder: Arc<LazyRecorder>,
     is_standby: watch::Sender<bool>,
     running: Mutex<HashMap<InformerKey, Arc<Shared>>>,
@@ -80,8 +80,7 @@ struct Factory {
 /// separate informer factory for each ConfigMap and Secret.
 pub(super) struct LazyRecorder {
     objects: Arc<dyn Objects>,
-    shutdown: CancellationToken,
-    tasks: TaskTracker,
+    tasks: TaskSet,
     started: OnceLock<Recorder>,
 }
 
@@ -89,7 +88,7 @@ impl LazyRecorder {
     pub(super) fn get(&self) -> &Recorder {
         self.started.get_or_init(|| {
             let (recorder, writer) = Recorder::new(Client::new(self.objects.clone()), "informer", "");
-            self.tasks.spawn(writer.run(self.shutdown.clone()));
+            self.tasks.spawn("informer events", writer.run(self.tasks.stop_signal().clone()));
             recorder
         })
     }
@@ -125,16 +124,11 @@ impl Informers {
     }
 
     fn with(objects: Arc<dyn Objects>, shutdown: CancellationToken, mode: Mode) -> Self {
-        let tasks = TaskTracker::new();
-        let recorder = LazyRecorder {
-            objects: objects.clone(),
-            shutdown: shutdown.clone(),
-            tasks: tasks.clone(),
-            started: OnceLock::new(),
-        };
+        let tasks = TaskSet::stopped_by(shutdown);
+        let recorder =
+            LazyRecorder { objects: objects.clone(), tasks: tasks.clone(), started: OnceLock::new() };
         let shared = Factory {
             objects,
-            shutdown,
             mode,
             tasks,
             recorder: Arc::new(recorder),
@@ -260,7 +254,6 @@ impl Informers {
     /// Waits for the informer tasks to exit after shutdown.
     #[boxed]
     pub async fn stopped(&self) {
-        self.shared.tasks.close();
         self.shared.tasks.wait().await;
     }
 
@@ -299,8 +292,8 @@ impl Informers {
             mode: self.shared.mode,
             is_standby: self.shared.is_standby.subscribe(),
         };
-        let (guard, shutdown) = (HandlersGuard(informer.clone()), self.shared.shutdown.clone());
-        self.shared.tasks.spawn(async move {
+        let (guard, shutdown) = (HandlersGuard(informer.clone()), self.shared.tasks.stop_signal().clone());
+        self.shared.tasks.spawn("informer", async move {
             let _guard = guard;
             reflector.run(shutdown).await;
         });

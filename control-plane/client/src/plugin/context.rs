@@ -5,8 +5,9 @@ use std::{any::Any, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 use api::objects::{Fence, Objects};
 use futures::{FutureExt as _, future::BoxFuture};
 use prometheus_client::registry::Metric;
+use tasks::TaskSet;
 use tokio::sync::{Notify, watch};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use super::{Connection, PluginError, monitor::Report};
@@ -40,9 +41,8 @@ pub struct Context {
 pub(super) struct Run {
     plugin: String,
     channel: Option<Channel>,
-    pub(super) tasks: TaskTracker,
-    /// Canceled to abort tasks that have not exited.
-    pub(super) aborted: CancellationToken,
+    /// The set's stop signal aborts the tasks that have not exited after the plugin's shutdown.
+    pub(super) tasks: TaskSet,
     /// The first error or panic.
     pub(super) failure: watch::Sender<Option<String>>,
     pub(super) report: Arc<Report>,
@@ -53,8 +53,7 @@ impl Run {
         Arc::new(Self {
             plugin: plugin.to_owned(),
             channel,
-            tasks: TaskTracker::new(),
-            aborted: CancellationToken::new(),
+            tasks: TaskSet::new(),
             failure: watch::Sender::new(None),
             report: Arc::new(Report::new(plugin)),
         })
@@ -207,11 +206,11 @@ impl Context {
             return;
         }
         let run = self.run.clone();
-        self.run.tasks.spawn(async move {
-            let failure = match run.aborted.run_until_cancelled(AssertUnwindSafe(task).catch_unwind()).await {
-                None | Some(Ok(Ok(()))) => return,
-                Some(Ok(Err(error))) => chain(&*error),
-                Some(Err(panic)) => format!("panicked: {}", panic_message(&*panic)),
+        self.run.tasks.spawn_until_stopped("plugin", async move {
+            let failure = match AssertUnwindSafe(task).catch_unwind().await {
+                Ok(Ok(())) => return,
+                Ok(Err(error)) => chain(&*error),
+                Err(panic) => format!("panicked: {}", panic_message(&*panic)),
             };
             run.failure.send_modify(|first| _ = first.get_or_insert(failure));
         });

@@ -110,7 +110,7 @@ impl Member {
             "C4: an elected plugin writes under a fence"
         );
         let (run, shutdown) = (context.run.clone(), context.shutdown.clone());
-        let _abort = (shutdown.clone().drop_guard(), run.aborted.clone().drop_guard());
+        let _abort = (shutdown.clone().drop_guard(), run.tasks.stop_signal().clone().drop_guard());
         let _running = Running(&self.state);
         *self.state.current.lock() = Some(run.report.clone());
         *self.state.informers.lock() = Some(context.informers.clone());
@@ -129,8 +129,7 @@ impl Member {
         let failure = (!term.shutdown.is_cancelled()).then_some(failure);
         self.state.failure.lock().clone_from(&failure);
         shutdown.cancel();
-        run.tasks.close();
-        if tokio::time::timeout(limits::STEP_DOWN_TIMEOUT, run.tasks.wait()).await.is_err() {
+        if !run.tasks.drain(limits::STEP_DOWN_TIMEOUT).await {
             warn!(plugin = self.plugin.name(), "a plugin did not stop in time and was aborted");
         }
         failure

@@ -66,7 +66,7 @@ pub(crate) fn follow(core: &Arc<Core>) {
         cleaning: BTreeSet::new(),
         cleanups: FuturesUnordered::new(),
     };
-    core.storage.spawn(async move {
+    core.storage.tasks.spawn_until_stopped("CRD watch", async move {
         let mut backoff = retry::STARTUP.backoff();
         loop {
             if let Err(why) = follower.watch().await {

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use futures::future::poll_immediate;
 use serde_json::Value;
 use store_client::{Error, KeyRange, KeyValue, Kv, Op, Range, Revision, Txn};
+use tasks::TaskSet;
 use tokio::sync::watch;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     cache::{Cache, LoadOutcome},
@@ -34,8 +35,8 @@ pub(crate) struct Storage {
     reached: watch::Receiver<i64>,
     /// The revision at which the shared store watch first started.
     pub(crate) first_revision: Arc<OnceLock<i64>>,
-    tasks: TaskTracker,
-    shutdown: CancellationToken,
+    /// Background tasks, which stop when the server shuts down.
+    pub(crate) tasks: TaskSet,
     /// Tracks the oldest revision at which a paginated list can be continued.
     pub(crate) horizon: Arc<Horizon>,
     /// Tracks whether the caches are current.
@@ -50,13 +51,13 @@ impl Storage {
         let caches = Arc::new(Caches::default());
         let (reached_sender, reached) = watch::channel(0);
         let (refill, mut refills) = tokio::sync::mpsc::channel(1);
-        let tasks = TaskTracker::new();
+        let tasks = TaskSet::stopped_by(shutdown.clone());
         let freshness = Arc::new(Freshness::default());
         let feed =
             Feed::new(Arc::clone(&kv), Arc::clone(&caches), reached_sender, refill, Arc::clone(&freshness));
-        tasks.spawn(feed.run(shutdown.clone()));
+        tasks.spawn("store watch", feed.run(shutdown.clone()));
         let horizon = Arc::new(Horizon::default());
-        tasks.spawn(encryption.follow(shutdown.clone()));
+        tasks.spawn("encryption reload", encryption.follow(shutdown));
         let storage = Self {
             kv,
             encrypted,
@@ -64,15 +65,17 @@ impl Storage {
             reached,
             first_revision: Arc::default(),
             tasks: tasks.clone(),
-            shutdown: shutdown.clone(),
             horizon,
             freshness: Arc::clone(&freshness),
         };
-        storage.spawn(freshness.monitor(Arc::clone(&storage.kv), storage.reached.clone()));
-        storage.spawn(Arc::clone(&storage.caches).expire());
+        tasks.spawn_until_stopped(
+            "cache freshness",
+            freshness.monitor(Arc::clone(&storage.kv), storage.reached.clone()),
+        );
+        tasks.spawn_until_stopped("history expiry", Arc::clone(&storage.caches).expire());
         let refiller = storage.clone();
-        tasks.spawn(async move {
-            while let Some(Some(())) = shutdown.run_until_cancelled(refills.recv()).await {
+        tasks.spawn_until_stopped("cache reload", async move {
+            while refills.recv().await.is_some() {
                 let all: Vec<_> = refiller.caches.by_prefix.read().values().cloned().collect();
                 let empty = all.into_iter().filter(|cache| !cache.is_filled() && cache.is_wanted());
                 empty.for_each(|cache| refiller.spawn_filling(cache));
@@ -109,12 +112,6 @@ impl Storage {
         }
         drop(caches);
         cache
-    }
-
-    /// Spawns a task that is canceled when the server shuts down.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let shutdown = self.shutdown.clone();
-        self.tasks.spawn(async move { _ = shutdown.run_until_cancelled(task).await });
     }
 
     /// Drops the cache of a resource that is no longer served.
@@ -305,10 +302,7 @@ impl Storage {
 
     fn spawn_filling(&self, cache: Arc<Cache>) {
         let storage = self.clone();
-        self.tasks.spawn(async move {
-            let shutdown = storage.shutdown.clone();
-            shutdown.run_until_cancelled(storage.fill(&cache)).await;
-        });
+        self.tasks.spawn_until_stopped("cache load", async move { storage.fill(&cache).await });
     }
 
     /// Loads a cache, retrying until it succeeds or is superseded.

@@ -26,7 +26,7 @@ impl<T: Send + 'static> Unsent<T> {
         let (count, bytes) = (items.len(), items.iter().map(size).sum::<usize>());
         let items = Arc::new(Mutex::new(Some(items)));
         if bytes > limits::WATCH_STALL_BYTES_MAX {
-            tokio::spawn(discard_when_stalled(Arc::downgrade(&items), count));
+            tasks::detach("stalled watch check", discard_when_stalled(Arc::downgrade(&items), count));
         }
         Self(Some(items))
     }

@@ -161,12 +161,15 @@ async fn open(
     let upgrade = hyper::upgrade::on(request);
     // The tasks need no handles, because they cannot outlive the tunnel.
     let Some(pod) = pod else {
-        tokio::spawn(pass_to_agent(upgrade, destinations.agent.clone(), place));
+        tasks::detach(
+            "tunnel stream to the agent",
+            pass_to_agent(upgrade, destinations.agent.clone(), place),
+        );
         return Ok(());
     };
     let connected = timeout(CONNECT_TIMEOUT, destinations.connect(&pod, requested)).await;
     let stream = connected.map_err(|_| StatusCode::GATEWAY_TIMEOUT)??;
-    tokio::spawn(join(upgrade, stream).map(move |()| drop(place)));
+    tasks::detach("tunnel stream to a pod", join(upgrade, stream).map(move |()| drop(place)));
     Ok(())
 }
 

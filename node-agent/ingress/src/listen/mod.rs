@@ -11,7 +11,8 @@ use std::{io, net::SocketAddr, sync::Arc};
 
 use arc_swap::ArcSwap;
 use routes::port::Port;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tasks::TaskSet;
+use tokio_util::sync::CancellationToken;
 
 pub use self::handshake::Terminator;
 use crate::{limits, proxy::Proxy};
@@ -28,7 +29,7 @@ pub struct Socket {
     /// Terminates TLS connections.
     pub terminator: Arc<Terminator>,
     /// Tracks the connection tasks.
-    pub tasks: TaskTracker,
+    pub tasks: TaskSet,
     /// Triggers a graceful shutdown, in which in-flight requests finish first.
     pub stop: CancellationToken,
 }

@@ -53,7 +53,7 @@ impl Socket {
                 continue;
             };
             let socket = self.clone();
-            self.tasks.spawn(async move {
+            self.tasks.spawn("ingress connection", async move {
                 if let Err(why) = socket.serve(stream, from.ip(), capacity_permit).await {
                     tracing::debug!(client = %from, %why, "connection failed");
                 }

@@ -212,7 +212,7 @@ impl Exchange<'_> {
         }
         if backend_response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let ends = (ours.ok_or(StatusCode::BAD_GATEWAY)?, hyper::upgrade::on(&mut backend_response));
-            tokio::spawn(tunnel(ends, (Arc::clone(self.client), permit)));
+            tasks::detach("upgraded connection", tunnel(ends, (Arc::clone(self.client), permit)));
             return Ok(backend_response.map(|_| ReplyBody::text("")));
         }
         headers::strip(backend_response.headers_mut());
@@ -283,22 +283,25 @@ impl Exchange<'_> {
             let (certificate, connect) =
                 (self.listener.client_certificate.clone(), self.behavior.timeouts.connect);
             let destinations = self.proxy.destinations.clone();
-            tokio::spawn(timeout(limits::MIRROR_TIMEOUT, async move {
-                let dialer = Dialer {
-                    destinations: &destinations,
-                    target: &target,
-                    certificate: certificate.as_ref(),
-                    timeout: connect,
-                };
-                match pool.send(pod, dialer, Box::new(request), false).await {
-                    // Drain the body so that the connection can be reused.
-                    Ok(mut backend_response) => {
-                        while let Some(Ok(_)) = backend_response.body_mut().frame().await {}
+            tasks::detach(
+                "mirror request",
+                timeout(limits::MIRROR_TIMEOUT, async move {
+                    let dialer = Dialer {
+                        destinations: &destinations,
+                        target: &target,
+                        certificate: certificate.as_ref(),
+                        timeout: connect,
+                    };
+                    match pool.send(pod, dialer, Box::new(request), false).await {
+                        // Drain the body so that the connection can be reused.
+                        Ok(mut backend_response) => {
+                            while let Some(Ok(_)) = backend_response.body_mut().frame().await {}
+                        }
+                        Err((why, _)) => tracing::debug!(%pod, %why, "mirror request failed"),
                     }
-                    Err((why, _)) => tracing::debug!(%pod, %why, "mirror request failed"),
-                }
-                drop(capacity_permit);
-            }));
+                    drop(capacity_permit);
+                }),
+            );
         }
     }
 

@@ -232,7 +232,7 @@ async fn connect(to: SocketAddr, by: Dialer<'_>) -> Result<Sender, Error> {
     builder.max_buf_size(limits::HEAD_BYTES_MAX as usize).max_headers(limits::HEADERS_MAX);
     let (sender, connection) = builder.handshake(stream).await.map_err(Error::Broken)?;
     let (in_use, dropped) = oneshot::channel::<Arc<Progress>>();
-    tokio::spawn(async move {
+    tasks::detach("HTTP/1 backend connection", async move {
         // hyper flushes before it closes, so a pod that never reads would keep this connection open, and
         // through the request body also the client's.
         let abandoned = async {
@@ -269,7 +269,7 @@ async fn connect_http2(to: SocketAddr, by: Dialer<'_>) -> Result<Sender, Error> 
         .handshake(stream)
         .await
         .map_err(Error::Broken)?;
-    tokio::spawn(async move {
+    tasks::detach("HTTP/2 backend connection", async move {
         if let Err(why) = connection.await {
             tracing::debug!(%to, %why, "backend connection failed");
         }

@@ -66,7 +66,7 @@ impl Resolver {
         let (sender, lookup) = watch::channel(None);
         known.insert(name.to_owned(), lookup.clone());
         let (name, threads) = (name.to_owned(), Arc::clone(threads));
-        tokio::spawn(async move {
+        tasks::detach("name lookup", async move {
             let found = match tokio::time::timeout(limits::RESOLVE_TIMEOUT, threads.acquire()).await {
                 Ok(_thread) => tokio::task::spawn_blocking(move || resolve(&name)).await.unwrap_or_default(),
                 Err(_) => Vec::new(),

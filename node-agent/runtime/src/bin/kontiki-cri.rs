@@ -63,13 +63,11 @@ async fn serve(server: Server) -> Result<()> {
     tracing::info!("serving");
     let shutdown = CancellationToken::new();
     let stop = shutdown.clone();
-    let waiting = tokio::spawn(async move {
+    let _signals = tasks::spawn("signal handler", async move {
         // Without a signal handler, the default action terminates the process. Pods survive either way.
         if tokio::signal::ctrl_c().await.is_ok() {
             stop.cancel();
         }
     });
-    let served = server.serve(shutdown).await;
-    waiting.abort();
-    served
+    server.serve(shutdown).await
 }

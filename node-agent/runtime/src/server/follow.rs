@@ -117,8 +117,8 @@ impl Runtime {
     /// Watches a shim until it exits or the runtime stops.
     pub(super) fn follow(self: &Arc<Self>, sandbox: Arc<Sandbox>) {
         let runtime = self.clone();
-        self.tasks.spawn(async move {
-            let stopping = runtime.stopping.clone();
+        self.tasks.spawn("shim events", async move {
+            let stopping = runtime.tasks.stop_signal().clone();
             tokio::select! {
                 () = stopping.cancelled() => {}
                 () = runtime.listen(&sandbox) => runtime.handle_shim_exit(&sandbox).await,

@@ -27,8 +27,9 @@ struct Sweep(Option<Arc<Runtime>>);
 impl Drop for Sweep {
     fn drop(&mut self) {
         let Some(runtime) = self.0.take() else { return };
-        let tasks = runtime.tasks.clone();
-        tasks.spawn_blocking(move || {
+        let guard = runtime.tasks.guard();
+        tokio::task::spawn_blocking(move || {
+            let _guard = guard;
             if let Err(error) = runtime.images.sweep(&runtime.layers_in_use()) {
                 tracing::warn!(error = error.chain(), "cannot remove the layers of an incomplete pull");
             }

@@ -31,9 +31,9 @@ use parking_lot::Mutex;
 use proto::cri::ContainerEventResponse;
 use proto::cri::image_service_server::ImageServiceServer;
 use proto::cri::runtime_service_server::RuntimeServiceServer;
+use tasks::TaskSet;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::error::{Error, Result};
 use crate::image::imports::Importer;
@@ -82,9 +82,8 @@ pub(crate) struct Runtime {
     names: Mutex<BTreeSet<String>>,
     events: broadcast::Sender<ContainerEventResponse>,
     streaming: Streaming,
-    tasks: TaskTracker,
-    /// Cancels the runtime's background tasks. Pods are unaffected.
-    stopping: CancellationToken,
+    /// The runtime's background tasks. Stopping them does not affect pods.
+    tasks: TaskSet,
 }
 
 impl Server {
@@ -120,8 +119,7 @@ impl Server {
             names: Mutex::default(),
             events: broadcast::channel(EVENT_QUEUE_MAX).0,
             streaming,
-            tasks: TaskTracker::new(),
-            stopping: CancellationToken::new(),
+            tasks: TaskSet::new(),
             options,
         });
         runtime.recover().await?;
@@ -133,7 +131,7 @@ impl Server {
 
     /// Returns a handler for the streaming URLs, so that an agent in this process need not connect to them.
     pub fn stream_handler(&self) -> streaming::Handler {
-        streaming::handler(self.runtime.clone(), self.runtime.stopping.clone())
+        streaming::handler(self.runtime.clone(), self.runtime.tasks.stop_signal().clone())
     }
 
     /// Serves CRI until `shutdown` is canceled. Pods keep running afterwards.
@@ -166,8 +164,7 @@ impl Server {
             streaming,
             imports
         );
-        runtime.stopping.cancel();
-        runtime.tasks.close();
+        runtime.tasks.stop_signal().cancel();
         runtime.tasks.wait().await;
         files::remove_all(&runtime.options.socket)?;
         files::remove_all(&admin::socket(&runtime.options))?;
@@ -184,8 +181,7 @@ impl Server {
         for id in sandboxes {
             runtime.remove_sandbox(&id).await?;
         }
-        runtime.stopping.cancel();
-        runtime.tasks.close();
+        runtime.tasks.stop_signal().cancel();
         runtime.tasks.wait().await;
         runtime.network.remove().await?;
         files::remove_all(&runtime.options.socket)?;
@@ -239,7 +235,7 @@ impl Backend for Runtime {
         &self.streaming
     }
 
-    fn tasks(&self) -> &TaskTracker {
+    fn tasks(&self) -> &TaskSet {
         &self.tasks
     }
 

@@ -402,7 +402,7 @@ impl RuntimeService for Service {
         let events = events.map(|event| {
             event.map_err(|_| Status::data_loss("slow consumer: events were dropped; relist and resubscribe"))
         });
-        let stopping = self.runtime.stopping.clone();
+        let stopping = self.runtime.tasks.stop_signal().clone();
         let until_end = futures::StreamExt::take_until(events, async move { stopping.cancelled().await });
         ok(Box::pin(until_end) as Events)
     }
@@ -429,5 +429,5 @@ impl RuntimeService for Service {
 
 /// Runs `work` to completion even if the request is canceled.
 async fn finish<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
-    tokio::spawn(work).await.map_err(|_| Error::State("a task panicked".into()))?
+    tasks::run_to_completion("CRI request", work).await.map_err(|_| Error::State("a task panicked".into()))?
 }

@@ -244,7 +244,7 @@ impl Runtime {
             tracing::warn!(sandbox = sandbox.id, error = error.chain(), "releasing the pod's cgroup");
         }
         let retries = self.clone().retry_cleanup(sandbox);
-        self.tasks.spawn(self.stopping.clone().run_until_cancelled_owned(retries));
+        self.tasks.spawn_until_stopped("sandbox cleanup", retries);
     }
 
     /// Removes the pod's cgroup and forgets it, because a replacement sandbox may be using the same path by

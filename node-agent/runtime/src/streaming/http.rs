@@ -110,7 +110,7 @@ fn handle(backend: Arc<dyn Backend>, mut request: Request<Incoming>, shutdown: C
     if reply.status() == StatusCode::SWITCHING_PROTOCOLS {
         let upgraded = hyper::upgrade::on(&mut request);
         let running = run(backend.clone(), session, upgraded, transport);
-        backend.tasks().spawn(async move {
+        backend.tasks().spawn("streaming session", async move {
             tokio::select! {
                 () = running => {}
                 () = shutdown.cancelled() => {}

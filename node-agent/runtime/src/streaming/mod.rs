@@ -36,10 +36,10 @@ use std::sync::Arc;
 
 use listener::{Limits, Listener};
 use parking_lot::Mutex;
+use tasks::TaskSet;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 pub use self::http::Handler;
 pub(crate) use self::http::handler;
@@ -52,8 +52,8 @@ use crate::shim::protocol::Exec;
 pub(crate) trait Backend: Send + Sync {
     /// Returns the registry of issued URLs.
     fn streaming(&self) -> &Streaming;
-    /// Returns the tracker for session tasks, which the runtime awaits on shutdown.
-    fn tasks(&self) -> &TaskTracker;
+    /// Returns the set of session tasks, which the runtime awaits on shutdown.
+    fn tasks(&self) -> &TaskSet;
     /// Returns a client for a sandbox's shim.
     fn shim_of_sandbox(&self, id: &str) -> Result<Client>;
     /// Returns a client for a container's shim.

@@ -200,9 +200,9 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
+    use tasks::TaskSet;
     use tokio::io::DuplexStream;
     use tokio::net::UnixListener;
-    use tokio_util::task::TaskTracker;
 
     use super::spdy::frame::Frame;
     use super::spdy::headers::Encoder;
@@ -216,7 +216,7 @@ mod tests {
         fn streaming(&self) -> &Streaming {
             unreachable!("the session has begun")
         }
-        fn tasks(&self) -> &TaskTracker {
+        fn tasks(&self) -> &TaskSet {
             unreachable!("the session has begun")
         }
         fn shim_of_sandbox(&self, _: &str) -> Result<Client> {

@@ -1,6 +1,6 @@
 //! Named tasks that stop with their owner.
 //!
-//! Every task has a name, and the function that spawns it states what ends it:
+//! Every task spawned here has a name, and the function that spawns it states what ends it:
 //!
 //! | Spawned with | Ends when |
 //! |---|---|
@@ -14,10 +14,10 @@
 //! A panic is logged with the task's name, and ends only that task, unless the task is essential.
 //!
 //! For concurrent calls whose results one function collects, use tokio's `JoinSet`, which also aborts its
-//! tasks when it is dropped.
+//! tasks when it is dropped. Those tasks have no names.
 
 mod set;
 mod task;
 
 pub use set::{Failure, Guard, TaskSet};
-pub use task::{Task, detach, detach_on, run_to_completion, spawn};
+pub use task::{Completion, Task, detach, detach_on, run_to_completion, spawn};

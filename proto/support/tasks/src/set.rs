@@ -1,6 +1,6 @@
 //! The tasks of one service.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, fmt, sync::Arc, time::Duration};
 
 use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
@@ -147,11 +147,16 @@ impl<E: Send + 'static> TaskSet<E> {
         &self.0.exits.has_first
     }
 
+    /// Waits until an essential task exits, and returns its name. Cancel-safe.
+    pub async fn first_exit(&self) -> &'static str {
+        self.exit_signal().cancelled().await;
+        self.0.exits.first.lock().expect("the name is recorded before the signal")
+    }
+
     /// Waits for `shutdown` or for an essential task to exit, then calls [`shut_down`](Self::shut_down).
     /// Returns the first failure.
-    pub async fn run(&self, shutdown: &CancellationToken, limit: Duration) -> Result<(), Failure<E>> {
-        shutdown.run_until_cancelled(self.exit_signal().cancelled()).await;
-        let first = *self.0.exits.first.lock();
+    pub async fn run(&self, shutdown: &CancellationToken, limit: Option<Duration>) -> Result<(), Failure<E>> {
+        let first = shutdown.run_until_cancelled(self.first_exit()).await;
         if let Some(name) = first.filter(|_| !shutdown.is_cancelled()) {
             self.0.exits.failure.lock().get_or_insert(Failure::Ended(name));
         }
@@ -159,10 +164,14 @@ impl<E: Send + 'static> TaskSet<E> {
     }
 
     /// Cancels the stop signal and waits for all tasks. Aborts the essential tasks that are still running
-    /// after `limit`, which may be [`Duration::MAX`]. Returns the first failure.
-    pub async fn shut_down(&self, limit: Duration) -> Result<(), Failure<E>> {
+    /// after `limit`. Returns the first failure.
+    pub async fn shut_down(&self, limit: Option<Duration>) -> Result<(), Failure<E>> {
         self.0.stop.cancel();
-        if !self.drain(limit).await {
+        let has_stopped = match limit {
+            Some(limit) => self.drain(limit).await,
+            None => self.wait().map(|()| true).await,
+        };
+        if !has_stopped {
             let names = self.running();
             self.0.exits.failure.lock().get_or_insert(Failure::StopTimeout(names));
             self.abort();
@@ -186,6 +195,12 @@ impl<E: Send + 'static> TaskSet<E> {
 impl<E> Clone for TaskSet<E> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
+    }
+}
+
+impl<E> fmt::Debug for TaskSet<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TaskSet").field("running", &self.0.tracker.len()).finish_non_exhaustive()
     }
 }
 
@@ -232,7 +247,7 @@ mod tests {
             let tasks = TaskSet::new();
             tasks.spawn_essential("second", tasks.stop_signal().clone().cancelled_owned().map(|()| Err(2)));
             tasks.spawn_essential("first", task);
-            assert_eq!(tasks.run(&CancellationToken::new(), LIMIT).await, Err(expected));
+            assert_eq!(tasks.run(&CancellationToken::new(), Some(LIMIT)).await, Err(expected));
         }
     }
 
@@ -245,7 +260,7 @@ mod tests {
         tasks.spawn_until_stopped("watch", pending());
         tasks.spawn_essential_infallible("server", tasks.stop_signal().clone().cancelled_owned());
         shutdown.cancel();
-        assert_eq!(tasks.run(&shutdown, Duration::MAX).await, Ok(()));
+        assert_eq!(tasks.run(&shutdown, None).await, Ok(()));
         assert_eq!(written.try_recv(), Ok(()));
     }
 
@@ -255,7 +270,7 @@ mod tests {
         let resource = released.clone().drop_guard();
         tasks.spawn_essential_infallible("prompt", tasks.stop_signal().clone().cancelled_owned());
         tasks.spawn_essential_infallible("stuck", pending::<()>().map(move |()| drop(resource)));
-        assert_eq!(tasks.shut_down(LIMIT).await, Err(Failure::StopTimeout(vec!["stuck"])));
+        assert_eq!(tasks.shut_down(Some(LIMIT)).await, Err(Failure::StopTimeout(vec!["stuck"])));
         assert!(released.is_cancelled());
     }
 

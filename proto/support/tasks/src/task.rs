@@ -3,10 +3,13 @@
 use std::panic::{AssertUnwindSafe, resume_unwind};
 
 use futures::FutureExt as _;
-use tokio::{runtime::Handle, task::JoinError};
+use tokio::{runtime::Handle, task::JoinHandle};
 
 /// The owner of one task. Dropping it aborts the task, and awaiting it returns the task's output.
 pub type Task<T = ()> = tokio_util::task::AbortOnDropHandle<T>;
+
+/// The output of a task that continues if this handle is dropped.
+pub type Completion<T = ()> = JoinHandle<T>;
 
 /// Spawns a task that is aborted when the returned handle is dropped.
 pub fn spawn<F>(name: &'static str, task: F) -> Task<F::Output>
@@ -18,7 +21,7 @@ where
 
 /// Runs `task` to completion, even if the returned future is dropped. Use it for work that must not be
 /// interrupted when its request is canceled. Fails if the task panics or the runtime shuts down.
-pub fn run_to_completion<F>(name: &'static str, task: F) -> impl Future<Output = Result<F::Output, JoinError>>
+pub fn run_to_completion<F>(name: &'static str, task: F) -> Completion<F::Output>
 where
     F: Future<Output: Send> + Send + 'static,
 {

@@ -26,7 +26,7 @@ impl CoreStall {
             return;
         }
         let (raft, is_stalled) = (self.consensus.raft.clone(), Arc::clone(&self.is_stalled));
-        tokio::spawn(async move {
+        tasks::detach("Raft core probe", async move {
             let response = raft.with_raft_state(|_| ());
             tokio::pin!(response);
             if tokio::time::timeout(limits::CORE_PROBE_TIMEOUT, &mut response).await.is_err() {

@@ -181,7 +181,8 @@ impl Membership {
         // A voter change takes two log entries, and openraft appends the second from within this future.
         // Spawn the future, so that the change completes even if the caller is canceled.
         let changing = async move { raft.change_membership(change, retain).await };
-        let changing = tokio::spawn(self.consensus.log_filter.apply(changing));
+        let changing =
+            tasks::run_to_completion("membership change", self.consensus.log_filter.apply(changing));
         let changed = changing.await.unwrap_or(Err(RaftError::Fatal(Fatal::Stopped)));
         changed.map(|_| Outcome::Done).map_err(|error| self.consensus.write_refusal(action, error))
     }

@@ -49,7 +49,7 @@ impl Proposals {
     ) -> Self {
         let (queue, waiting) = mpsc::channel(limits::API_QUEUE_MAX as usize);
         let raft = consensus.raft.clone();
-        tokio::spawn(async move {
+        tasks::detach("proposal batching", async move {
             tokio::select! {
                 () = submit_batches(&raft, waiting) => {}
                 () = ending.cancelled() => {}

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use tasks::Task;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::past::{Author, Past};
 use crate::{
@@ -28,7 +28,7 @@ use state::State;
 #[derive(Clone, Debug, Default)]
 pub struct MemoryKv {
     shared: Arc<Shared>,
-    expiry: Arc<Mutex<Option<AbortOnDropHandle<()>>>>,
+    expiry: Arc<Mutex<Option<Task>>>,
 }
 
 #[derive(Debug, Default)]
@@ -59,7 +59,7 @@ impl MemoryKv {
     fn start_expiry(&self) {
         let mut task = self.expiry.lock();
         if task.is_none() {
-            *task = Some(AbortOnDropHandle::new(tokio::spawn(expire(self.shared.clone()))));
+            *task = Some(tasks::spawn("lease expiry", expire(self.shared.clone())));
         }
     }
 }

@@ -31,7 +31,7 @@ mod upgrades;
 use std::pin::Pin;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
+use tasks::TaskSet;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::{Handle, bootstrap};
@@ -41,54 +41,54 @@ use crate::limits::ANNOUNCE_INTERVAL;
 pub use backups::remove_unfinished as remove_unfinished_backup;
 
 /// A member's background tasks.
-pub type Tasks = JoinSet<Result<(), Error>>;
+pub type Tasks = TaskSet<Error>;
 
 type Task = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
 /// Starts all background tasks except the one started by [`start_upgrades`]. They exit when the member
 /// stops.
-pub fn start(tasks: &mut Tasks, member: &Handle) {
+pub fn start(tasks: &Tasks, member: &Handle) {
     let options = member.options();
     let all = || member.clone();
-    let mut start = |task: Task| spawn(tasks, member, task);
-    start(Box::pin(catch_up(all())));
-    start(Box::pin(leases::expire(all())));
-    start(Box::pin(tokens::run(all())));
-    start(Box::pin(disk_space::watch(all())));
-    start(Box::pin(membership::promote(all())));
-    start(Box::pin(membership::publish_attributes(all())));
+    let start = |name, task: Task| spawn(tasks, member, name, task);
+    start("catch-up", Box::pin(catch_up(all())));
+    start("lease expiry", Box::pin(leases::expire(all())));
+    start("auth tokens", Box::pin(tokens::run(all())));
+    start("disk space monitor", Box::pin(disk_space::watch(all())));
+    start("learner promotion", Box::pin(membership::promote(all())));
+    start("member attributes", Box::pin(membership::publish_attributes(all())));
     if !options.in_memory {
-        start(Box::pin(membership::remember_peers(all())));
+        start("peer URLs", Box::pin(membership::remember_peers(all())));
     }
-    start(Box::pin(compaction::compact_by_age(all())));
-    start(Box::pin(compaction::remove_compacted(all())));
+    start("compaction by age", Box::pin(compaction::compact_by_age(all())));
+    start("removal of compacted revisions", Box::pin(compaction::remove_compacted(all())));
     if options.history_window_s > 0 && !options.history_retention.rules.is_empty() {
-        start(Box::pin(history_size::compact_by_size(all())));
+        start("compaction by size", Box::pin(history_size::compact_by_size(all())));
     }
     if options.history_revisions > 0 {
-        start(Box::pin(compaction::compact_by_count(all())));
+        start("compaction by count", Box::pin(compaction::compact_by_count(all())));
     }
-    start(Box::pin(stop_if_unreadable(all())));
-    start(Box::pin(stop_if_removed(all())));
-    start(Box::pin(reverted_logs::run(all())));
+    start("read failure monitor", Box::pin(stop_if_unreadable(all())));
+    start("removal monitor", Box::pin(stop_if_removed(all())));
+    start("reverted log check", Box::pin(reverted_logs::run(all())));
     if options.backup_dir.is_some() {
-        start(Box::pin(backups::run(all())));
+        start("backups", Box::pin(backups::run(all())));
     }
     if options.hash_check_interval_s > 0 {
-        start(Box::pin(corruption_check::run(all())));
+        start("corruption check", Box::pin(corruption_check::run(all())));
     }
 }
 
 /// Starts the task that raises the cluster level. `has_bootstrapped` is whether this member has just
 /// bootstrapped the cluster.
-pub fn start_upgrades(tasks: &mut Tasks, member: &Handle, has_bootstrapped: bool) {
-    spawn(tasks, member, Box::pin(upgrades::run(member.clone(), has_bootstrapped)));
+pub fn start_upgrades(tasks: &Tasks, member: &Handle, has_bootstrapped: bool) {
+    spawn(tasks, member, "upgrades", Box::pin(upgrades::run(member.clone(), has_bootstrapped)));
 }
 
 /// Spawns a task that runs until it finishes or the member stops.
-pub fn spawn(tasks: &mut Tasks, member: &Handle, task: Task) {
+pub fn spawn(tasks: &Tasks, member: &Handle, name: &'static str, task: Task) {
     let member = member.clone();
-    tasks.spawn(async move {
+    tasks.spawn_essential(name, async move {
         tokio::select! {
             () = member.stopped() => Ok(()),
             result = task => result.inspect_err(|error| fail(&member, error)),

@@ -79,7 +79,7 @@ pub struct Setup<'a> {
 
 impl Setup<'_> {
     /// Serves on the given sockets, and binds and serves the remaining configured addresses.
-    pub fn listen(self, tasks: &mut Tasks, listeners: Listeners) -> Result<(), Error> {
+    pub fn listen(self, tasks: &Tasks, listeners: Listeners) -> Result<(), Error> {
         let Self { options, peers, clients, metrics, peer_certificates, client_certificates, .. } = self;
         let (stop, peers_stop) = (self.stop, self.peers_stop);
         // A connection can be evicted until it has sent a request.
@@ -106,8 +106,8 @@ impl Setup<'_> {
                 let (transport, router) = (Transport::new(options, streams_max), router.clone());
                 let port = Port { listener, transport, router, first_request_max, stop: stop.clone() };
                 match certificates.clone() {
-                    Some(certificates) => tasks.spawn(port.serve(Tls { certificates })),
-                    None => tasks.spawn(port.serve(Plain)),
+                    Some(certificates) => tasks.spawn_essential("listener", port.serve(Tls { certificates })),
+                    None => tasks.spawn_essential("listener", port.serve(Plain)),
                 };
             }
         }
