@@ -19,4 +19,5 @@ mod parsers;
 mod plugin_api;
 mod processes;
 mod targets;
+mod tasks;
 mod tokens;
