@@ -163,12 +163,8 @@ pub const RESUME_PAUSE: Duration = Duration::from_millis(10);
 /// message, so this must be shorter.
 pub const RESUME_WAIT_MAX: Duration = Duration::from_secs(100);
 
-/// Retry delay after failing to listen on the port that the servers on one machine share.
-pub const SHARED_PORT_LISTEN_RETRY: Duration = Duration::from_secs(3);
-
-/// Delay between readiness checks before the server starts listening on the port that it shares with other
-/// servers on this machine. The delay is short because clients are waiting.
-pub const SHARED_PORT_RETRY: Duration = Duration::from_millis(50);
+/// Backoff after failing to listen on the port that the servers on one machine share.
+pub const SHARED_PORT_LISTEN_RETRY: Policy = retry::RESTART.up_to(Duration::from_secs(3));
 
 /// Maximum open connections.
 pub const CONNECTIONS_MAX: usize = 16_384;

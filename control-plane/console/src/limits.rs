@@ -15,8 +15,6 @@ pub const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub const STREAMS_MAX: u32 = 100;
 /// Maximum size of the request headers, which include cookies of other applications on the same host.
 pub const HEAD_BYTES_MAX: u32 = 32 * 1024;
-/// Delay before retrying a failed bind.
-pub const LISTEN_RETRY: Duration = Duration::from_millis(250);
 
 /// How long a sign-in code is valid.
 pub const CODE_LIFETIME: Duration = Duration::from_secs(60);

@@ -19,7 +19,7 @@ use crate::{
 /// Binds the address, retrying until it is free. Servers on one machine can therefore share an address: when
 /// one exits, another takes over.
 pub(crate) async fn bind(address: SocketAddr) -> TcpListener {
-    let mut has_warned = false;
+    let (mut has_warned, mut backoff) = (false, retry::FAILOVER.backoff());
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => {
@@ -31,7 +31,7 @@ pub(crate) async fn bind(address: SocketAddr) -> TcpListener {
             }
             Err(_) => {}
         }
-        tokio::time::sleep(limits::LISTEN_RETRY).await;
+        backoff.wait().await;
     }
 }
 

@@ -38,8 +38,8 @@ pub const ALIASES_MAX: usize = 8;
 /// one record per endpoint and port could amount to hundreds of thousands.
 pub const SRV_RECORDS_MAX: usize = 4096;
 
-/// Retry delay after a socket error, such as running out of file descriptors.
-pub const SOCKET_RETRY: Duration = Duration::from_millis(10);
+/// Pause after a UDP socket error, so that a persistent error does not cause a busy loop.
+pub const SOCKET_ERROR_PAUSE: Duration = Duration::from_millis(10);
 
 /// Time allowed for in-flight queries at shutdown. Clients do not wait longer than this.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);

@@ -53,7 +53,7 @@ pub(crate) async fn udp(socket: UdpSocket, handler: &Arc<Handler>, tasks: &TaskS
     let mut buffer = vec![0; limits::UDP_BYTES_MAX.into()];
     while let Ok(slot) = slots.clone().acquire_owned().await {
         let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
-            sleep(limits::SOCKET_RETRY).await;
+            sleep(limits::SOCKET_ERROR_PAUSE).await;
             continue;
         };
         let (query, socket, handler) = (buffer[..length].to_vec(), socket.clone(), handler.clone());

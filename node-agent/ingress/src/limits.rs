@@ -95,12 +95,12 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// transit; the delay lets the response tell a busy client to reconnect.
 pub const CLOSE_DELAY: Duration = Duration::from_secs(1);
 
-/// Retry interval for binding a port that is in use. UDP is interrupted for this long when the proxy is
+/// Backoff for binding a port that is in use. UDP is interrupted for up to this long when the proxy is
 /// replaced.
-pub const LISTEN_RETRY: Duration = Duration::from_millis(100);
+pub const LISTEN_RETRY: retry::Policy = retry::FAILOVER.up_to(Duration::from_millis(100));
 
-/// Retry delay after a socket error, so that running out of file descriptors does not cause a busy loop.
-pub const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+/// Pause after a UDP socket error, so that a persistent error does not cause a busy loop.
+pub const SOCKET_ERROR_PAUSE: Duration = Duration::from_millis(50);
 
 /// Debounce delay before planning, because object changes arrive in bursts.
 pub const PLAN_DELAY: Duration = Duration::from_millis(10);

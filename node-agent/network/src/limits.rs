@@ -50,9 +50,6 @@ pub const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum bytes read from a health check request.
 #[cfg(feature = "proxy")]
 pub const HEALTH_CHECK_BYTES_MAX: u64 = 8 * 1024;
-/// Retry delay for a port that is in use or has failed.
-#[cfg(feature = "proxy")]
-pub const LISTEN_RETRY: Duration = Duration::from_secs(1);
 /// How long Service rules may be out of date before the node reports unhealthy. Matches the kube-proxy
 /// default.
 #[cfg(feature = "proxy")]

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tracing::warn;
 
@@ -51,7 +51,7 @@ pub(crate) fn wildcard_addresses(port: u16) -> [SocketAddr; 2] {
 
 /// Binds the first available address, retrying until one succeeds.
 pub(crate) async fn bind(addresses: &[SocketAddr]) -> TcpListener {
-    let mut has_warned = false;
+    let (mut has_warned, mut backoff) = (false, retry::BRIEF.backoff());
     loop {
         match TcpListener::bind(addresses).await {
             Ok(listener) => return listener,
@@ -60,7 +60,7 @@ pub(crate) async fn bind(addresses: &[SocketAddr]) -> TcpListener {
             }
             Err(_) => {}
         }
-        sleep(limits::LISTEN_RETRY).await;
+        backoff.wait().await;
     }
 }
 
@@ -132,6 +132,6 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn binding_waits_for_a_port_in_use() {
         let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        assert!(timeout(limits::LISTEN_RETRY * 3, bind(&[other.local_addr().unwrap()])).await.is_err());
+        assert!(timeout(retry::BRIEF.max() * 3, bind(&[other.local_addr().unwrap()])).await.is_err());
     }
 }

@@ -32,6 +32,7 @@ impl SharedPort {
         let report_open = |is_open| {
             readiness.shared_port.iter().for_each(|open: &AtomicBool| open.store(is_open, Ordering::Relaxed))
         };
+        let mut backoff = limits::SHARED_PORT_LISTEN_RETRY.backoff();
         while shutdown.run_until_cancelled(until_ready(readiness)).await.is_some() {
             match listen(address, true) {
                 Ok(listener) => {
@@ -47,7 +48,7 @@ impl SharedPort {
                 }
                 Err(error) => {
                     tracing::error!(%address, %error, "cannot listen on the shared port");
-                    shutdown.run_until_cancelled(tokio::time::sleep(limits::SHARED_PORT_LISTEN_RETRY)).await;
+                    shutdown.run_until_cancelled(backoff.wait()).await;
                 }
             }
         }
@@ -68,7 +69,8 @@ fn socket(address: SocketAddr, is_shared: bool) -> io::Result<TcpSocket> {
 }
 
 async fn until_ready(readiness: &Readiness) {
+    let mut backoff = retry::STARTUP.backoff();
     while readiness.ready().await.is_err() {
-        tokio::time::sleep(limits::SHARED_PORT_RETRY).await;
+        backoff.wait().await;
     }
 }

@@ -52,6 +52,7 @@ impl Socket {
         bind: impl Fn(SocketAddr) -> F,
     ) -> S {
         let (address, mut has_warned) = (self.address, false);
+        let mut backoff = limits::LISTEN_RETRY.backoff();
         loop {
             match bind(address).await {
                 Ok(socket) => {
@@ -63,7 +64,7 @@ impl Socket {
                 }
                 Err(_) => {}
             }
-            tokio::time::sleep(limits::LISTEN_RETRY).await;
+            backoff.wait().await;
         }
     }
 }

@@ -69,7 +69,7 @@ impl Socket {
                 Some(_) = tasks.join_next() => continue,
             };
             let Ok((length, flow)) = received else {
-                tokio::time::sleep(limits::ACCEPT_RETRY).await;
+                tokio::time::sleep(limits::SOCKET_ERROR_PAUSE).await;
                 continue;
             };
             // Drop sessions whose pod was removed, because a busy client never reaches the idle timeout.
