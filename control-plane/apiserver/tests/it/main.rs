@@ -9,6 +9,7 @@ mod budgets;
 mod connect;
 mod delegation;
 mod escalation;
+mod every_resource;
 mod flow_control;
 mod grpc;
 mod harness;
