@@ -18,6 +18,7 @@ mod parity;
 mod parsers;
 mod plugin_api;
 mod processes;
+mod requests;
 mod targets;
 mod tasks;
 mod tokens;
