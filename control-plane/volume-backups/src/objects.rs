@@ -5,6 +5,7 @@ use std::{borrow::Borrow, collections::BTreeSet};
 use client::{
     local_volumes::{self, PROVISIONER},
     refs,
+    volume_backups::RESTORED,
     volume_tasks::{SUPPORTED, VERSION},
     volumes::{self, PROVISIONED_BY, annotation},
 };
@@ -90,4 +91,14 @@ pub(super) fn is_available(node: &Node) -> bool {
         && hostname == node.metadata.name.as_ref()
         && annotation(&node.metadata, SUPPORTED) == Some(VERSION)
         && local_volumes::directory(node).is_some()
+}
+
+/// Whether the cluster was restored, and the volume has yet to be compared with its catalog.
+pub(super) fn is_unconfirmed(volume: &PersistentVolume) -> bool {
+    annotation(&volume.metadata, RESTORED).is_some() && restored_at(volume).is_none()
+}
+
+/// When the cluster was restored, in Unix seconds, if the volume may be recovered automatically because of it.
+pub(super) fn restored_at(volume: &PersistentVolume) -> Option<i64> {
+    annotation(&volume.metadata, RESTORED)?.parse().ok()
 }

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::{
     admin::Connection,
     objects,
-    operation::{is_unconfirmed, manual_confirmation},
+    operation::manual_confirmation,
     resources::{BackupLocation, OperationType, Phase, Trigger, VolumeBackup, VolumeOperation},
 };
 
@@ -183,7 +183,7 @@ fn summaries(all: &Objects, location_problem: Option<String>, now: i64) -> Vec<S
             backup_age_seconds: age,
             unprotected: age.is_none().then(|| why.to_owned()),
             activity: running.min_by_key(|it| it.status.phase == Phase::Pending).map(|it| activity(it)),
-            failure: is_unconfirmed(volume)
+            failure: objects::is_unconfirmed(volume)
                 .then(|| manual_confirmation(volume))
                 .or_else(|| failure(&operations)),
         });

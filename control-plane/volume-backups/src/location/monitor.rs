@@ -13,7 +13,6 @@ use crate::{
     Error, Files,
     controller::Shared,
     objects::{self, DAY, HOUR},
-    operation,
 };
 
 /// How often the backup location is checked for reachability, space and missing files.
@@ -178,7 +177,7 @@ impl Repository {
             is_idle: !operations.iter().any(|operation| plan::uses(operation, &self.volume)),
             is_unsettled: volume.is_some_and(|volume| {
                 let node = objects::affinity(&volume).and_then(|name| shared.nodes.by_name(name));
-                operation::is_unconfirmed(&volume)
+                objects::is_unconfirmed(&volume)
                     || epoch > volume_tasks::epoch(&volume)
                     || !node.is_some_and(|node| client::nodes::is_ready(&node))
             }),

@@ -3,7 +3,7 @@
 use client::{clock, events::EventType, volume_tasks};
 
 use super::{Repository, plan, record_placement, status};
-use crate::{Backup, Catalog, Error, controller::Shared, operation, resources::VolumeBackup};
+use crate::{Backup, Catalog, Error, controller::Shared, objects, resources::VolumeBackup};
 
 impl Repository {
     /// The caller holds `editing`.
@@ -26,7 +26,7 @@ impl Repository {
         let volume = shared
             .volumes
             .by_name(name)
-            .filter(|volume| !operation::is_unconfirmed(volume) && !catalog.claim.is_empty())
+            .filter(|volume| !objects::is_unconfirmed(volume) && !catalog.claim.is_empty())
             .ok_or_else(|| Error::LostCatalog(name.to_owned()))?;
         // An operation records its own switch, once that is final.
         let (operations, epoch) = (shared.operations.by_index("volume", name), volume_tasks::epoch(&volume));

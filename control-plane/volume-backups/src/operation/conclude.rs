@@ -12,7 +12,10 @@ use super::{
     observed::{Action, Conclusion, Observed, failure},
     volume,
 };
-use crate::resources::{CopySource, OperationStatus, OperationType, Phase, Trigger, VolumeProgress};
+use crate::{
+    objects,
+    resources::{CopySource, OperationStatus, OperationType, Phase, Trigger, VolumeProgress},
+};
 
 pub(super) fn conclude(seen: &Observed, status: &OperationStatus) -> Action {
     let members = || status.volumes.iter().filter(|_| !seen.spec().dry_run);
@@ -109,7 +112,7 @@ fn patch(seen: &Observed, member: &VolumeProgress) -> Option<Value> {
     // A node has shown that it has the data, which ends the automatic recovery after a cluster restore.
     if seen.status().failure.is_none()
         && seen.status().phase != Phase::Aborting
-        && volume::restored_at(current).is_some()
+        && objects::restored_at(current).is_some()
     {
         patch["metadata"]["annotations"][RESTORED] = Value::Null;
     }

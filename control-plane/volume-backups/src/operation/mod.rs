@@ -36,8 +36,8 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use tokio::{sync::Mutex, time::timeout};
 
 use self::observed::{Action, Observed};
+pub(super) use self::volume::manual_confirmation;
 pub use self::volume::mark_restored;
-pub(super) use self::volume::{is_unconfirmed, manual_confirmation, restored_at};
 use super::{
     Catalog, Error,
     controller::Shared,
@@ -165,7 +165,7 @@ async fn observe_for_relocation(shared: &Arc<Shared>, seen: &mut Observed) -> Re
     let is_restore = type_ == OperationType::Restore;
     if phase == Phase::Planning
         || is_restore && phase == Phase::Copying
-        || seen.volumes.values().any(is_unconfirmed)
+        || seen.volumes.values().any(objects::is_unconfirmed)
     {
         seen.catalogs = Box::pin(read_catalogs(shared, seen, names)).await;
     } else if is_restore && let Ok(read) = timeout(POLL, Box::pin(read_catalogs(shared, seen, names))).await {

@@ -174,7 +174,7 @@ impl Observed {
     pub(super) fn stall(&self, activity: &str, limit: i64) -> Option<Error> {
         let phase = self.status().phase;
         // A timeout cannot tell whether a switch became final after the cluster backup.
-        let is_undecided = phase == Phase::Switching && self.volumes.values().any(super::is_unconfirmed);
+        let is_undecided = phase == Phase::Switching && self.volumes.values().any(objects::is_unconfirmed);
         let can_fail = !is_undecided && !matches!(phase, Phase::Finishing | Phase::Aborting);
         (can_fail && self.idle() > limit)
             .then(|| Error::Stalled { minutes: limit / 60, activity: activity.to_owned() })

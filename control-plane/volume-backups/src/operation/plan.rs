@@ -183,7 +183,7 @@ fn switch(seen: &Observed) -> Step<Action> {
         }
     }
     let finish = Action::Save(seen.status_in(Phase::Finishing));
-    if seen.volumes.values().any(volume::is_unconfirmed) {
+    if seen.volumes.values().any(objects::is_unconfirmed) {
         // Only the catalogs know whether the switch became final after the cluster backup.
         let catalogs = seen.catalogs.as_ref().map_err(|error| Action::Wait(error.to_string()))?;
         let was_final = seen.can_return() && catalogs.values().any(|catalog| catalog.epoch == status.epoch);
@@ -210,7 +210,7 @@ fn check(seen: &Observed) -> Step {
         volume.is_none_or(|volume| task::epoch(volume) != epoch || objects::affinity(volume) != Some(node))
     });
     let unmanaged = seen.pods.iter().find(|pod| refs::controller_of(&pod.metadata).is_none());
-    let error = if seen.volumes.values().any(volume::is_unconfirmed) {
+    let error = if seen.volumes.values().any(objects::is_unconfirmed) {
         Error::ClusterRestored
     } else if seen.is_canceled() {
         Error::Canceled

@@ -59,7 +59,7 @@ impl Reconcile for Repairer {
             self.switches.lock().remove(&key.name);
             return Ok(After::Change);
         };
-        if volume::is_unconfirmed(&cached) {
+        if objects::is_unconfirmed(&cached) {
             Box::pin(confirm(shared, &key.name)).await?;
             return Ok(After::Delay(POLL));
         }
@@ -93,7 +93,7 @@ impl Repairer {
 /// from its catalog.
 async fn confirm(shared: &Arc<Shared>, name: &str) -> Result<(), client::Error> {
     let found = shared.client.all::<PersistentVolume>().get_opt(name).await?;
-    let Some(current) = found.filter(volume::is_unconfirmed).map(Box::new) else { return Ok(()) };
+    let Some(current) = found.filter(objects::is_unconfirmed).map(Box::new) else { return Ok(()) };
     for mut operation in unfinished_operations(shared, name).await? {
         if is_admitted(&operation) {
             // Its plan sees that the volume is unconfirmed.

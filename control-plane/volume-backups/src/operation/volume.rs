@@ -10,15 +10,10 @@ use client::{
 use k8s_openapi::api::core::v1::PersistentVolume;
 use serde_json::{Value, json};
 
-use crate::objects::HOSTNAME;
+use crate::objects::{HOSTNAME, is_unconfirmed};
 
 /// The reason that operations give for blocking mounts.
 pub(super) const HOLD_REASON: &str = "it is being moved or restored";
-
-/// Whether the cluster was restored, and the volume has yet to be compared with its catalog.
-pub(crate) fn is_unconfirmed(volume: &PersistentVolume) -> bool {
-    annotation(&volume.metadata, RESTORED).is_some() && restored_at(volume).is_none()
-}
 
 /// Tells an administrator how to use an unconfirmed volume. The controller cannot decide that, because even a
 /// volume without backups may have changed nodes since the cluster backup (invariant D6).
@@ -29,11 +24,6 @@ pub(crate) fn manual_confirmation(volume: &PersistentVolume) -> String {
          If it was not moved or restored since the cluster backup, run: kubectl annotate pv {} {RESTORED}-{release}",
         refs::name(volume)
     )
-}
-
-/// When the cluster was restored, in Unix seconds, if the volume may be recovered automatically because of it.
-pub(crate) fn restored_at(volume: &PersistentVolume) -> Option<i64> {
-    annotation(&volume.metadata, RESTORED)?.parse().ok()
 }
 
 /// Whether mounts are blocked, and only an operation can be the reason.

@@ -8,8 +8,7 @@ use retry::Policy;
 
 use super::view::{View, Volume};
 use crate::{
-    objects::DAY,
-    operation,
+    objects::{self, DAY},
     resources::{OperationSpec, OperationType, Phase, Trigger, VolumeBackup, VolumeOperation},
 };
 
@@ -77,7 +76,7 @@ pub(super) fn required_operation(view: &View, volume: &Volume) -> Option<Operati
 /// Whether there is evidence that the volume's data is lost, and permission to replace it (invariant D6). A
 /// cluster restore gives that permission for a day.
 pub(super) fn needs_recovery(view: &View, volume: &Volume) -> bool {
-    let restored_at = operation::restored_at(&volume.object);
+    let restored_at = objects::restored_at(&volume.object);
     let is_restored = restored_at.is_some_and(|time| view.now.abs_diff(time) < DAY.unsigned_abs());
     volume.is_durable()
         && match &volume.node {

@@ -16,7 +16,7 @@ use k8s_openapi::{
 };
 
 use crate::{
-    objects, operation,
+    objects,
     policy::Policy,
     resources::{VolumeBackup, VolumeOperation},
 };
@@ -128,7 +128,7 @@ impl Volume {
     }
 
     pub(super) fn is_unconfirmed(&self) -> bool {
-        operation::is_unconfirmed(&self.object)
+        objects::is_unconfirmed(&self.object)
     }
 
     /// Returns the finished operations, newest first.
