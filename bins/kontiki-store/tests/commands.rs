@@ -59,18 +59,19 @@ async fn run(url: &str, line: &str, input: &'static str) -> (String, String, i32
 async fn output_and_exit_codes_report_the_outcome() {
     let member = start().await;
     let url = &member.url;
-    assert_eq!(run(url, "kv put a", "from a pipe").await, ("OK\n".to_owned(), String::new(), 0));
-    assert_eq!(run(url, "kv get a", "").await.0, "a\nfrom a pipe\n");
-    let gos = "kv get --prefix=true --hex=false --insecure-skip-tls-verify=true";
+    assert_eq!(run(url, "put a", "from a pipe").await, ("OK\n".to_owned(), String::new(), 0));
+    assert_eq!(run(url, "get a", "").await.0, "a\nfrom a pipe\n");
+    let gos = "get --prefix=true --hex=false --insecure-skip-tls-verify=true";
     assert_eq!(run(url, gos, "").await.0, "a\nfrom a pipe\n");
     for (line, input, code, complaint) in [
         ("lease revoke 77", "", 1, "Error: failed to revoke lease (etcdserver: requested lease not found)\n"),
-        ("kv get a --nonsense", "", 2, "unexpected argument"),
-        ("kv get a -w nonsense", "", 4, "invalid value 'nonsense'"),
+        ("kv get a", "", 2, "omit 'kv', as in 'kontiki-store get'"),
+        ("get a --nonsense", "", 2, "unexpected argument"),
+        ("get a -w nonsense", "", 4, "invalid value 'nonsense'"),
         ("txn", "nonsense\n", 3, "Error: malformed comparison: nonsense\n"),
-        ("kv watch -i", "nonsense\n", 3, "error reading watch request line: EOF"),
+        ("watch -i", "nonsense\n", 3, "error reading watch request line: EOF"),
         ("endpoint status -w protobuf", "", 4, "Error: protobuf is not supported"),
-        ("kv get", "", 128, "Error: specify a key"),
+        ("get", "", 128, "Error: specify a key"),
         ("lock l false", "", 1, "exit status 1"),
     ] {
         let (_, stderr, exit) = run(url, line, input).await;
@@ -83,27 +84,18 @@ async fn a_silent_member_is_not_waited_for() {
     // The kernel accepts the connection, but no server responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = silent.local_addr().unwrap().to_string();
-    let (_, stderr, exit) = run(&url, "kv get a --command-timeout 100ms", "").await;
+    let (_, stderr, exit) = run(&url, "get a --command-timeout 100ms", "").await;
     assert!(exit == 1 && stderr.starts_with("Error: context deadline exceeded"), "{exit}: {stderr}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_arguments_are_read_from_the_environment() {
     let member = start().await;
-    run(&member.url, "kv put a 1", "").await;
+    run(&member.url, "put a 1", "").await;
     let mut watch = program();
     watch.env("ETCDCTL_ENDPOINTS", &member.url).env("ETCDCTL_WATCH_KEY", "a");
-    // `kv watch` exits if the command that it runs for each event fails.
-    watch.args([
-        "kv",
-        "watch",
-        "--rev",
-        "1",
-        "--",
-        "sh",
-        "-c",
-        "echo $ETCD_WATCH_KEY $ETCD_WATCH_VALUE; false",
-    ]);
+    // `watch` exits if the command that it runs for each event fails.
+    watch.args(["watch", "--rev", "1", "--", "sh", "-c", "echo $ETCD_WATCH_KEY $ETCD_WATCH_VALUE; false"]);
     let output = output(watch, "").await;
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "PUT\na\n1\n\"a\" \"1\"\n");
     assert_eq!(output.status.code(), Some(1));
@@ -138,7 +130,7 @@ async fn a_member_with_blocked_stderr_serves_and_stops() {
     let served = async {
         while run(&client, "endpoint health", "").await.2 != 0 {}
         for _ in 0..20 {
-            assert_eq!(run(&client, "kv put a 1", "").await.2, 0);
+            assert_eq!(run(&client, "put a 1", "").await.2, 0);
         }
     };
     tokio::time::timeout(Duration::from_secs(60), served).await.expect("it does not serve");
@@ -225,16 +217,16 @@ async fn a_member_on_one_core_serves_watches_and_stops() {
     let mut state = [0; 7];
     socket.as_file().recv(&mut state).await.unwrap();
     assert_eq!(&state, b"READY=1");
-    assert_eq!(run(&client, "kv put a 1", "").await, ("OK\n".to_owned(), String::new(), 0));
+    assert_eq!(run(&client, "put a 1", "").await, ("OK\n".to_owned(), String::new(), 0));
     let mut writers = tokio::task::JoinSet::new();
     for number in 0..8 {
         let client = client.clone();
-        writers.spawn(async move { run(&client, &format!("kv put b/{number} x"), "").await.2 });
+        writers.spawn(async move { run(&client, &format!("put b/{number} x"), "").await.2 });
     }
     assert_eq!(writers.join_all().await, [0; 8]);
     let mut watch = program();
     watch.env("ETCDCTL_ENDPOINTS", &client);
-    watch.args(["kv", "watch", "a", "--rev", "1", "--", "sh", "-c", "exit 7"]);
+    watch.args(["watch", "a", "--rev", "1", "--", "sh", "-c", "exit 7"]);
     assert_eq!(
         output(watch, "").await.status.code(),
         Some(1),

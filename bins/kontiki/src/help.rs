@@ -1,12 +1,11 @@
 //! Groups the commands in `kontiki help` under headings, which clap does not support.
 
-use clap::{Command, Subcommand as _};
+use clap::Command;
 
 const LOCAL: &str = "Local clusters";
 const OBSERVABILITY: &str = "Observability and history";
 const MACHINES: &str = "Servers and nodes";
 const SECURITY: &str = "Credentials and encryption";
-const STORE: &str = "The key-value store (as etcd and etcdctl)";
 const OTHER: &str = "Other";
 
 fn heading_of(command: &str) -> &'static str {
@@ -15,9 +14,8 @@ fn heading_of(command: &str) -> &'static str {
         "console" | "logs" | "history" | "diff" | "undelete" | "rollback" | "addon" => OBSERVABILITY,
         "install" | "reset-server" | "uninstall" | "init" | "config" | "run" => MACHINES,
         "backup" | "restore" | "volume" | "upgrade" | "release" | "doctor" => MACHINES,
-        "server" | "agent" | "simulate" | "leave" | "adopt" | "clusterset" => MACHINES,
+        "server" | "agent" | "store" | "simulate" | "leave" | "adopt" | "clusterset" => MACHINES,
         "token" | "certificate" | "kubeconfig" | "encryption" | "rotate" => SECURITY,
-        _ if command == "store" || store_ctl::Command::has_subcommand(command) => STORE,
         _ => OTHER,
     }
 }
@@ -33,7 +31,7 @@ impl Grouped for Command {
         let (header, literal) = (*self.get_styles().get_header(), *self.get_styles().get_literal());
         let width = self.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
         let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
-        for heading in [LOCAL, OBSERVABILITY, MACHINES, SECURITY, STORE, OTHER] {
+        for heading in [LOCAL, OBSERVABILITY, MACHINES, SECURITY, OTHER] {
             template += &format!("\n{header}{heading}:{header:#}\n");
             for command in self.get_subcommands().filter(|command| heading_of(command.get_name()) == heading)
             {

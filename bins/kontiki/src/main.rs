@@ -61,8 +61,6 @@ enum Command {
     Rollback(history::Rollback),
     Logs(logs::Logs),
     Store(Box<store::Store>),
-    #[command(flatten)]
-    StoreCtl(Box<store_ctl::Command>),
     /// Print a shell completion script
     Completion {
         /// Shell to generate the script for
@@ -113,7 +111,6 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Logs(logs) => logs.run(),
         Command::Console(console) => console.run(),
         Command::Store(store) => store.run(),
-        Command::StoreCtl(command) => store::run_ctl(*command),
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "kontiki", &mut script);

@@ -3,17 +3,24 @@
 use clap::Args;
 use kontiki::program;
 
-/// Run only the replicated key-value store, with the etcd v3 API.
+/// Run only the replicated key-value store, or use the commands of etcdctl on it.
 ///
-/// Flags with an etcd equivalent have the same name.
+/// Without a command, this runs a member that serves the etcd v3 API. Flags with an etcd equivalent have the
+/// same name. The users, roles, members and snapshots of these commands are the store's, not the cluster's.
 #[derive(Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Store {
     #[command(flatten)]
     flags: store_ctl::serve::Flags,
+    #[command(subcommand)]
+    command: Option<store_ctl::Command>,
 }
 
 impl Store {
     pub fn run(self) -> anyhow::Result<()> {
+        if let Some(command) = self.command {
+            return run_ctl(command);
+        }
         let flags = self.flags.resolve()?;
         program::start_log_at(&flags.log_filter(), flags.logs_json());
         program::block_on_store(async move {
@@ -23,8 +30,7 @@ impl Store {
     }
 }
 
-/// `kontiki kv`, `lease`, `member`, `endpoint` and `snapshot`
-pub fn run_ctl(ctl_command: store_ctl::Command) -> anyhow::Result<()> {
+fn run_ctl(ctl_command: store_ctl::Command) -> anyhow::Result<()> {
     #[cfg(target_os = "linux")]
     {
         if let Some(file) = ctl_command.local_snapshot()

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | 1 | the operation failed |
 //! | 3 | standard input is not a valid transaction or watch |
-//! | 4 | the `--write-out` format is not supported |
+//! | 4 | the `--output` format is not supported |
 //! | 5 | the store canceled a watch |
 //! | 128 | invalid combination of arguments |
 //! | the child's exit code | the command run by `lock` failed |
@@ -15,7 +15,7 @@ use std::process::ExitStatus;
 
 use store_client::Denial;
 
-/// The exit code for an unsupported `--write-out` format.
+/// The exit code for an unsupported `--output` format.
 pub(crate) const BAD_FORMAT_EXIT_CODE: u8 = 4;
 
 /// Why a command failed.

@@ -4,7 +4,7 @@
 //!
 //! | example | what Go accepts |
 //! |---|---|
-//! | `--endpoints h:2379 kv get a` | a global flag before the command |
+//! | `--endpoints h:2379 get a` | a global flag before the command |
 //! | `-name a` | a long server flag with a single dash |
 //! | `--name a --name b` | a repeated flag: the last value wins |
 //! | `--prefix=true` | an explicit value for a boolean flag |
@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, Parser};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, Parser, Subcommand as _};
 
 use crate::commands::GlobalFlags;
 use crate::error::BAD_FORMAT_EXIT_CODE;
@@ -26,7 +26,7 @@ pub fn parse<P: Parser>() -> P {
     let words = move_global_flags_behind_command(&program, words);
     let parsed = parse_words(&program, &words).and_then(|mut matches| P::from_arg_matches_mut(&mut matches));
     parsed.unwrap_or_else(|error| {
-        let error = error.format(&mut program);
+        let error = with_new_place(&program, error).format(&mut program);
         if !is_about_output_format(&error) {
             error.exit();
         }
@@ -60,11 +60,28 @@ fn with_boolean_values(program: Command) -> Command {
     program.mut_args(with_value).mut_subcommands(with_boolean_values)
 }
 
-/// Whether the error is an invalid `--write-out` value, which has its own exit code.
+/// Whether the error is an invalid `--output` value, which has its own exit code.
 fn is_about_output_format(error: &clap::Error) -> bool {
     let flag = error.get(ContextKind::InvalidArg);
     error.kind() == ErrorKind::InvalidValue
-        && matches!(flag, Some(ContextValue::String(flag)) if flag.starts_with("--write-out"))
+        && matches!(flag, Some(ContextValue::String(flag)) if flag.starts_with("--output"))
+}
+
+/// Adds a tip to the error for a store command that is in the wrong place, as in `kontiki member list`.
+fn with_new_place(program: &Command, mut error: clap::Error) -> clap::Error {
+    let store = if program.find_subcommand("store").is_some() { "kontiki store" } else { program.get_name() };
+    let tip = match error.get(ContextKind::InvalidSubcommand) {
+        Some(ContextValue::String(name)) if name == "kv" => {
+            format!("omit 'kv', as in '{store} get' and '{store} put'")
+        }
+        Some(ContextValue::String(name)) if crate::Command::has_subcommand(name) => {
+            format!("the store's command is '{store} {name}'")
+        }
+        _ => return error,
+    };
+    error.remove(ContextKind::SuggestedSubcommand);
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    error
 }
 
 /// Makes a program ignore environment variables that are empty, as etcd does.
@@ -131,11 +148,16 @@ fn move_global_flags_behind_command(
             seen.push(word);
             continue;
         }
-        // Look for a global flag first, because `kontiki-store` also has server flags with the same names,
-        // and accepts those in any position.
+        // Look for a global flag first, because a member has server flags with the same names, and
+        // accepts those in any position.
         let (flag, to) = match (flag(&global, &word), flag(command, &word)) {
             (Some(flag), _) => (flag, &mut moved),
             (None, Some(flag)) => (flag, &mut seen),
+            // clap reports only the first error, and an unknown command explains more than its flags do.
+            (None, None) if !word.to_string_lossy().starts_with('-') => {
+                seen.push(word);
+                break;
+            }
             (None, None) => {
                 words.push_front(word);
                 break;
@@ -156,11 +178,15 @@ fn flag<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Arg> {
     match word.strip_prefix("--") {
         Some(long) => {
             let name = long.split_once('=').map_or(long, |(name, _)| name);
-            command.get_arguments().find(|flag| flag.get_long() == Some(name))
+            let has_name =
+                |flag: &&Arg| flag.get_long_and_visible_aliases().is_some_and(|all| all.contains(&name));
+            command.get_arguments().find(has_name)
         }
         None => {
             let short = word.strip_prefix('-')?.chars().next()?;
-            command.get_arguments().find(|flag| flag.get_short() == Some(short))
+            let has_name =
+                |flag: &&Arg| flag.get_short_and_visible_aliases().is_some_and(|all| all.contains(&short));
+            command.get_arguments().find(has_name)
         }
     }
 }
@@ -174,7 +200,7 @@ fn takes_next_word(flag: &Arg, word: &OsStr) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use clap::{FromArgMatches, Subcommand};
+    use clap::FromArgMatches;
 
     use super::*;
 
@@ -184,7 +210,7 @@ mod tests {
             .subcommand(Command::new("up").arg(clap::arg!(--directory <DIRECTORY>)));
         let words = move_global_flags_behind_command(&program, line.split(' ').map(OsString::from));
         if !expected_to_fail(line) {
-            let parsed = program.clone().try_get_matches_from(&words).unwrap();
+            let parsed = parse_words(&program, &words).unwrap();
             if parsed.subcommand_name().is_some_and(|name| name != "up") {
                 crate::Command::from_arg_matches(&parsed).unwrap();
             }
@@ -202,21 +228,20 @@ mod tests {
     fn flags_use_go_syntax() {
         let prefix = |line: &str| {
             let matches = read_store(line).unwrap();
-            let (_, kv) = matches.subcommand().unwrap();
-            kv.subcommand().unwrap().1.get_flag("prefix")
+            matches.subcommand().unwrap().1.get_flag("prefix")
         };
-        assert!(prefix("s kv get --prefix a") && prefix("s kv get --prefix=true a"));
-        assert!(!prefix("s kv get --prefix=false a") && !prefix("s kv get --hex=1 a"));
-        assert!(!prefix("s kv get --prefix=T --prefix=F a"));
-        let wrong = read_store("s kv get --prefix=perhaps a").unwrap_err();
+        assert!(prefix("s get --prefix a") && prefix("s get --prefix=true a"));
+        assert!(!prefix("s get --prefix=false a") && !prefix("s get --hex=1 a"));
+        assert!(!prefix("s get --prefix=T --prefix=F a"));
+        let wrong = read_store("s get --prefix=perhaps a").unwrap_err();
         assert!(wrong.to_string().contains("expected true or false"), "{wrong}");
         let line = "s --name a --name=b --logger zap --logger zap --listen-client-urls http://a:1,http://b:1 \
                     --listen-client-urls http://c:1 --enable-grpc-gateway=false --enable-grpc-gateway";
         let flags = crate::serve::Flags::from_arg_matches(&read_store(line).unwrap()).unwrap();
         assert_eq!((flags.name.as_str(), flags.enable_grpc_gateway), ("b", true));
         assert_eq!(flags.listen_client_urls, ["http://c:1"]);
-        let matches = read_store("s kv get a --endpoints a:1 --endpoints b:1").unwrap();
-        let (_, get) = matches.subcommand().unwrap().1.subcommand().unwrap();
+        let matches = read_store("s get a --endpoints a:1 --endpoints b:1").unwrap();
+        let (_, get) = matches.subcommand().unwrap();
         // `--endpoints` is the only list flag that etcdctl accumulates.
         assert_eq!(get.get_many::<String>("endpoints").unwrap().collect::<Vec<_>>(), ["a:1", "b:1"]);
     }
@@ -224,10 +249,11 @@ mod tests {
     #[test]
     fn an_invalid_output_format_is_distinguished_from_other_errors() {
         for (line, expected) in [
-            ("s kv get a -w bogus", true),
-            ("s kv get a --write-out=bogus", true),
-            ("s kv get a --rev bogus", false),
-            ("s kv get a --bogus", false),
+            ("s get a -o bogus", true),
+            ("s get a -w bogus", true),
+            ("s get a --write-out=bogus", true),
+            ("s get a --rev bogus", false),
+            ("s get a --bogus", false),
         ] {
             assert_eq!(is_about_output_format(&read_store(line).unwrap_err()), expected, "{line}");
         }
@@ -241,23 +267,21 @@ mod tests {
     #[test]
     fn flags_are_parsed_in_any_position() {
         for (line, expected) in [
-            ("kontiki kv get a", "kontiki kv get a"),
-            ("kontiki kv get a --hex", "kontiki kv get a --hex"),
-            ("kontiki --endpoints h:1 kv get a", "kontiki kv get --endpoints h:1 a"),
-            (
-                "kontiki --endpoints=h:1 -w json kv --hex get a",
-                "kontiki kv get --endpoints=h:1 -w json --hex a",
-            ),
-            ("kontiki -wjson kv put a -- -1", "kontiki kv put -wjson a -- -1"),
-            ("kontiki --insecure-transport kv get a", "kontiki kv get --insecure-transport a"),
+            ("kontiki get a", "kontiki get a"),
+            ("kontiki get a --hex", "kontiki get a --hex"),
+            ("kontiki --endpoints h:1 get a", "kontiki get --endpoints h:1 a"),
+            ("kontiki -w json member --hex list", "kontiki member list -w json --hex"),
+            ("kontiki -o json --write-out=table get a", "kontiki get -o json --write-out=table a"),
+            ("kontiki -wjson put a -- -1", "kontiki put -wjson a -- -1"),
+            ("kontiki --insecure-transport get a", "kontiki get --insecure-transport a"),
             // `--cluster` belongs to the `endpoint` command and is not a global flag, so it is not moved.
             ("kontiki --hex endpoint --cluster status", "kontiki endpoint --cluster status --hex"),
             ("kontiki --hex lock a -- make --hex", "kontiki lock --hex a -- make --hex"),
-            ("kontiki --discovery-srv a.b kv get a", "kontiki kv get --discovery-srv a.b a"),
+            ("kontiki --discovery-srv a.b get a", "kontiki get --discovery-srv a.b a"),
             ("kontiki --discovery-srv a.b --name n", "kontiki --name n --discovery-srv a.b"),
             ("kontiki up --directory d", "kontiki up --directory d"),
-            ("kontiki --wrong kv get a", "kontiki --wrong kv get a"),
-            ("kontiki --hex wrong", "kontiki --hex wrong"),
+            ("kontiki --wrong get a", "kontiki --wrong get a"),
+            ("kontiki --hex wrong", "kontiki wrong --hex"),
             ("kontiki --endpoints", "kontiki --endpoints"),
         ] {
             assert_eq!(moved(line), expected, "{line}");

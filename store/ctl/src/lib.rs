@@ -6,11 +6,11 @@
 //! requires only [`store`], and a client requires only [`store_client`]. Neither depends on this crate.
 //!
 //! Scripts and unit files written for etcd keep working: flags, environment variables, configuration files,
-//! output and exit codes match etcd 3.6. The one difference is that key commands are under `kv`, so
-//! `etcdctl get a` becomes `kontiki kv get a`.
+//! output and exit codes match etcd 3.6. `etcdctl get a` becomes `kontiki store get a` or
+//! `kontiki-store get a`.
 //!
 //! ```text
-//!   kontiki kv get a --prefix -w json
+//!   kontiki store get a --prefix -o json
 //!
 //!     parse         accepts flags as Go programs do, and returns a Command
 //!     commands      turn it into a request of the etcd v3 API

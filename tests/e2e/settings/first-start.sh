@@ -21,7 +21,7 @@ await_api server
 # This is the last object that a new server creates.
 await kubectl get service kube-dns --namespace kube-system
 # The API refuses to delete this namespace, so delete its key.
-kontiki kv del /registry/core/namespaces/kube-system
+kontiki store del /registry/core/namespaces/kube-system
 await refuses NotFound kubectl get namespace kube-system
 start agent "$KONTIKI" agent --supervised
 await polled_twice

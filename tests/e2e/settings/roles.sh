@@ -39,7 +39,7 @@ settings server server.json <<END
 END
 start server kontiki server --config server.json
 await_api server
-prints /namespaces/default kontiki kv get / --prefix --keys-only
+prints /namespaces/default kontiki store get / --prefix --keys-only
 
 echo '{apiVersion: kubescheduler.config.k8s.io/v1, kind: KubeSchedulerConfiguration}' >scheduler.yaml
 for role in scheduler controller-manager; do
@@ -98,8 +98,8 @@ kubectl create -f - <<END
 {apiVersion: v1, kind: Endpoints, metadata: {name: store}, subsets: [{addresses: [{ip: 192.0.2.1}], ports: [{name: etcd-client-a, port: 2379}]}]}
 END
 echo 'nameserver 10.96.0.10' >/etc/resolv.conf
-await prints store.default kontiki endpoint health --discovery-srv store.default.svc.cluster.local --discovery-srv-name a
-refuses plaintext kontiki endpoint health --discovery-srv store.default.svc.cluster.local --discovery-srv-name a --insecure-discovery=false
+await prints store.default kontiki store endpoint health --discovery-srv store.default.svc.cluster.local --discovery-srv-name a
+refuses plaintext kontiki store endpoint health --discovery-srv store.default.svc.cluster.local --discovery-srv-name a --insecure-discovery=false
 echo 'nameserver 192.0.2.1' >/etc/resolv.conf
 
 stop agent

@@ -29,7 +29,7 @@ run_pod
 await fetch web web
 await prints '<html' curl -fsSk https://192.0.2.1:444/
 await kontiki status
-prints :2479 kontiki endpoint health
+prints :2479 kontiki store endpoint health
 prints ' --listen 0.0.0.0:6444 ' kontiki token create --server --print-join-command
 lacks ' --listen' kontiki token create --print-join-command
 

@@ -37,6 +37,8 @@ fn commands_report_invalid_arguments() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let none = text(&dir.path().join("none"));
     refused(&["up", "--bogus"], &["--bogus", "Usage"])?;
+    refused(&["--endpoints", "a:1", "member", "list"], &["'kontiki store member'"])?;
+    refused(&["kv", "get", "a"], &["'kontiki store get'"])?;
     refused(&["server"], &["--data-dir"])?;
     refused(&["agent"], &["name"])?;
     refused(&["agent", "--join", "192.0.2.1"], &["--token"])?;

@@ -32,7 +32,7 @@ pub enum Error {
     Stopping,
     /// The server cannot confirm that its data is current.
     #[error(
-        "this server has no quorum, so its data may be stale; use `kontiki snapshot save` to save it anyway"
+        "this server has no quorum, so its data may be stale; use `kontiki store snapshot save` to save it anyway"
     )]
     NoQuorum,
     /// The directory looks like an empty mount point. Contains it, and the file that records its earlier use.
@@ -106,7 +106,7 @@ pub enum Error {
     )]
     NoSpace(PathBuf, u64, u64),
     /// The file is not a backup archive.
-    #[error("not a server backup; for a store snapshot, see `kontiki snapshot restore`")]
+    #[error("not a server backup; for a store snapshot, see `kontiki store snapshot restore`")]
     NotAnArchive,
     /// Reading the archive failed.
     #[error("cannot read the backup: {}", chain(.0))]

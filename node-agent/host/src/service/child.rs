@@ -33,7 +33,7 @@ use crate::{
     data_dir, restore,
 };
 
-/// The default `listen-etcd` address of an installed server, used by commands such as `kontiki snapshot`.
+/// The default `listen-etcd` address of an installed server, used by commands such as `kontiki store snapshot`.
 pub const STORE_ADDRESS: &str = "127.0.0.1:2379";
 /// Lifetime of the token that a server's own node joins with.
 const TOKEN_LIFETIME: SignedDuration = SignedDuration::from_mins(5);

@@ -1,4 +1,4 @@
-//! Lets store commands, such as `kontiki snapshot save`, connect to the installed server without flags.
+//! Lets store commands, such as `kontiki store snapshot save`, connect to the installed server without flags.
 
 use std::{
     fs::File,

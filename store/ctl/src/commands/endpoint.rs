@@ -241,7 +241,7 @@ async fn health(global: &GlobalFlags, cluster: bool, out: &mut (dyn Write + Send
     if unhealthy.is_empty() {
         return Ok(());
     }
-    if global.write_out == crate::output::Format::Simple {
+    if global.format.output == crate::output::Format::Simple {
         write!(std::io::stderr(), "{unhealthy}")?;
     }
     Err(Error::Failed("unhealthy cluster".to_owned()))

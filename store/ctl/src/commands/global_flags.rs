@@ -15,18 +15,26 @@ use crate::output::{Format, Output};
 pub struct GlobalFlags {
     #[command(flatten)]
     pub(super) connection: ConnectionFlags,
-    /// Output format: simple, json, fields, protobuf or table.
-    #[arg(short = 'w', long, value_enum, default_value_t = Format::Simple, env = "ETCDCTL_WRITE_OUT")]
-    pub(super) write_out: Format,
+    #[command(flatten)]
+    pub(super) format: FormatFlag,
     /// Print keys and values as hexadecimal escapes, and ids as hexadecimal numbers.
     #[arg(long, env = "ETCDCTL_HEX")]
     pub(super) hex: bool,
 }
 
+/// The output format flag, which also has etcdctl's names.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct FormatFlag {
+    /// Output format.
+    #[arg(short, long, visible_short_alias = 'w', visible_alias = "write-out", value_name = "FORMAT")]
+    #[arg(value_enum, default_value_t = Format::Simple, env = "ETCDCTL_WRITE_OUT")]
+    pub(super) output: Format,
+}
+
 impl GlobalFlags {
-    /// Prints a result in the `--write-out` format.
+    /// Prints a result in the `--output` format.
     pub(super) fn print(&self, rendered: &Output, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-        rendered.print(self.write_out, out)
+        rendered.print(self.format.output, out)
     }
 
     /// Prints a response that contains only etcd's `ResponseHeader`. `simple` is the text for the default
@@ -40,7 +48,7 @@ impl GlobalFlags {
         self.print(&Output::done(simple, header, self.hex), out)
     }
 
-    /// Starts the `-w fields` output with the header's fields.
+    /// Starts the `-o fields` output with the header's fields.
     pub(super) fn fields(&self, header: Option<&ResponseHeader>) -> Fields {
         Fields::of(header, self.hex)
     }

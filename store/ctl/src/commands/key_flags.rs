@@ -1,4 +1,4 @@
-//! Key selection flags for the `kv` commands: a single key, a range, a prefix, or all keys from a start key.
+//! Key selection flags for `get`, `del` and others: a single key, a range, a prefix, or all keys from a start key.
 
 use bytes::Bytes;
 use store_client::KeyRange;

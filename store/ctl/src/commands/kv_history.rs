@@ -1,4 +1,4 @@
-//! `kv diff`, `kv undelete` and `kv get --at`. These read old revisions through Kontiki's `History` service
+//! `diff`, `undelete` and `get --at`. These read old revisions through Kontiki's `History` service
 //! and have no etcd equivalent.
 
 use std::io::Write;

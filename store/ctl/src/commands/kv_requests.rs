@@ -1,4 +1,4 @@
-//! The flags and requests of `get`, `put` and `del`, shared by the `kv` commands and `txn` input lines.
+//! The flags and requests of `get`, `put` and `del`, shared by these commands and `txn` input lines.
 
 use bytes::Bytes;
 use clap::ValueEnum;

@@ -109,7 +109,7 @@ fn failed_to(what: &str, status: &tonic::Status) -> Error {
     Error::Failed(format!("failed to {what} lease ({})", status.message()))
 }
 
-/// Builds the `-w fields` output for a lease.
+/// Builds the `-o fields` output for a lease.
 fn fields(global: &GlobalFlags, head: Option<&pb::ResponseHeader>, id: i64, ttl: i64) -> Fields {
     let mut fields = global.fields(head);
     fields.lease("ID", id);
@@ -189,7 +189,7 @@ async fn keep_alive_on_one(
                 return Err(tonic::Status::not_found("etcdserver: requested lease not found").into());
             }
             // Like etcdctl, print nothing in machine-readable formats.
-            if global.write_out == Format::Simple {
+            if global.format.output == Format::Simple {
                 writeln!(out, "lease {lease:016x} expired or revoked.")?;
             }
             return Ok(());

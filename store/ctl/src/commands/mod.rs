@@ -40,8 +40,8 @@ pub use global_flags::GlobalFlags;
 /// A store command.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Read, write and watch keys; compare and restore earlier revisions
-    #[command(subcommand)]
+    /// The commands for keys, such as `get` and `put`.
+    #[command(flatten)]
     Kv(kv::Command),
     /// Run a transaction that is read from standard input
     Txn(txn::Txn),

@@ -21,6 +21,7 @@ use store::limits::IMAGE_CHUNK_BYTES_MAX;
 use store::service::ETCD_VERSION;
 use tonic::metadata::MetadataValue;
 
+use super::global_flags::FormatFlag;
 use super::point_in_time;
 use crate::Error;
 use crate::connection::ConnectionFlags;
@@ -73,14 +74,6 @@ pub enum Command {
         /// The backup directory.
         directory: PathBuf,
     },
-}
-
-/// The output format for snapshot information.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub struct FormatFlag {
-    /// Output format: simple, json, fields or table.
-    #[arg(short = 'w', long, value_enum, default_value_t = Format::Simple, env = "ETCDCTL_WRITE_OUT")]
-    write_out: Format,
 }
 
 /// The restore source and the new member's configuration.
@@ -178,8 +171,8 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
         Command::Save { connection, file, etcd, data_dir: None } => {
             save(&connection, &file, !etcd, out).await
         }
-        Command::Status { file, format } => status(&file, format.write_out, out),
-        Command::Hashkv { file, format, rev } => hash(&file, rev, format.write_out, out),
+        Command::Status { file, format } => status(&file, format.output, out),
+        Command::Hashkv { file, format, rev } => hash(&file, rev, format.output, out),
         Command::Restore(restore) => restore.run(out),
         Command::List { directory } => list(&directory, out),
         Command::Verify { directory } => verify(&directory, out),
@@ -273,7 +266,7 @@ impl Status {
 
 /// Prints a snapshot's status like etcdutl. Table and machine-readable formats add the oldest restorable
 /// revision and the creation time.
-fn status(path: &Path, write_out: Format, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+fn status(path: &Path, format: Format, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     const TITLES: &[&str] =
         &["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION", "HISTORY FROM", "MADE"];
     let Status { hash, revision, keys, bytes, version, oldest, made } = Status::of(path)?;
@@ -298,10 +291,10 @@ fn status(path: &Path, write_out: Format, out: &mut (dyn Write + Send)) -> Resul
     let known = [format!("{hash:x}"), revision.to_string(), keys.to_string(), size, version];
     let simple = known.join(", ") + "\n";
     let row = known.into_iter().chain([oldest.to_string(), made]).collect();
-    Output::new(simple, message, fields).table(TITLES, vec![row]).print(write_out, out)
+    Output::new(simple, message, fields).table(TITLES, vec![row]).print(format, out)
 }
 
-fn hash(path: &Path, revision: i64, write_out: Format, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+fn hash(path: &Path, revision: i64, format: Format, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     const TITLES: &[&str] = &["HASH", "HASH REVISION", "COMPACT REVISION"];
     let image = file::open(path)?.header();
     let (at, compacted) = (if revision == 0 { image.revision } else { revision }, image.compacted);
@@ -318,7 +311,7 @@ fn hash(path: &Path, revision: i64, write_out: Format, out: &mut (dyn Write + Se
     let message = json!({ "hash": hash, "hashRevision": at, "compactRevision": compacted });
     let row = [hash.to_string(), at.to_string(), compacted.to_string()];
     let simple = row.join(", ") + "\n";
-    Output::new(simple, message, fields).table(TITLES, vec![row.into()]).print(write_out, out)
+    Output::new(simple, message, fields).table(TITLES, vec![row.into()]).print(format, out)
 }
 
 fn list(path: &Path, out: &mut (dyn Write + Send)) -> Result<(), Error> {

@@ -1,4 +1,4 @@
-//! `kv watch`: prints the events of one watch. With `-i`, reads several watches from standard input and runs
+//! `watch`: prints the events of one watch. With `-i`, reads several watches from standard input and runs
 //! them on one stream.
 //!
 //! ```text

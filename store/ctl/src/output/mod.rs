@@ -1,4 +1,4 @@
-//! Prints a command's result in one of five formats (`--write-out`).
+//! Prints a command's result in one of five formats (`--output`).
 //!
 //! | format | audience | contents |
 //! |---|---|---|
@@ -38,7 +38,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// The format's name in `--write-out`.
+    /// The format's name in `--output`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Simple => "simple",

@@ -119,7 +119,7 @@ const ROWS: &[Row] = &[
     ("experimental-stop-grpc-service-on-defrag", EITHER, BOLT),
     ("experimental-max-learners", NONE, Ignored("learners are not limited")),
     ("experimental-snapshot-catchup-entries", NONE, Ignored("the log retains the entries that members need")),
-    ("force-new-cluster", OFF, Refused("restore a backup: kontiki snapshot restore")),
+    ("force-new-cluster", OFF, Refused("restore a backup: kontiki store snapshot restore")),
     ("unsafe-no-fsync", OFF, Refused("acknowledged writes are always synced to disk")),
 ];
 

@@ -19,10 +19,10 @@ async fn a_load_is_judged_and_cleaned_up() {
         Ok(()) => assert!(text.ends_with("\nPASS\n"), "{text}"),
         Err(error) => assert!(text.ends_with("\nFAIL\n") && error.contains("too slow"), "{error}: {text}"),
     }
-    store.check("kv get --prefix --count-only", "0\n").await;
-    store.check("kv put /etcdctl-check-perf/mine 1", "OK\n").await;
+    store.check("get --prefix --count-only", "0\n").await;
+    store.check("put /etcdctl-check-perf/mine 1", "OK\n").await;
     assert_eq!(store.exit_code(&["check", "perf"], "").await, 3);
-    store.check("kv get --prefix --count-only", "1\n").await;
+    store.check("get --prefix --count-only", "1\n").await;
     assert_eq!(store.exit_code(&["check", "perf", "--prefix", ""], "").await, 128);
 }
 
@@ -36,7 +36,7 @@ async fn datascale_reports_memory_use() {
         "Start data scale check for work load [300 key-value pairs, 1024 bytes per key-value, 50 concurrent clients]."
     );
     assert!(end.starts_with("PASS: Approximate system memory used : ") && end.ends_with(" MB.\n"), "{end}");
-    store.check("kv get --prefix --count-only", "0\n").await;
+    store.check("get --prefix --count-only", "0\n").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -46,7 +46,7 @@ async fn all_output_formats_match_etcdctl() {
     store.check("user grant-role u r", "Role r is granted to user u\n").await;
     let granted = store.run_ctl("lease grant 600").await.unwrap();
     let lease = granted.split_whitespace().nth(1).unwrap();
-    store.check(&format!("kv put k v --lease {lease}"), "OK\n").await;
+    store.check(&format!("put k v --lease {lease}"), "OK\n").await;
     for line in ["member list", "lease list", "role list", "role get r", "alarm list"] {
         for form in ["simple", "fields", "json"] {
             compare(&store, &format!("{line} -w {form}")).await;
@@ -75,9 +75,9 @@ async fn messages_are_printed_as_they_came() {
     use proto::etcd::etcdserverpb as pb;
     use tonic::codegen::Bytes;
     let store = start().await;
-    store.check("kv put k v", "OK\n").await;
+    store.check("put k v", "OK\n").await;
     let mut out = Vec::new();
-    store.run(&["kv", "get", "k", "-w", "protobuf"], "", &mut out).await.unwrap();
+    store.run(&["get", "k", "-w", "protobuf"], "", &mut out).await.unwrap();
     let found: pb::RangeResponse = prost::Message::decode(out.as_slice()).unwrap();
     assert_eq!((found.count, found.kvs[0].value.clone()), (1, Bytes::from("v")));
     out.clear();
@@ -91,16 +91,16 @@ async fn messages_are_printed_as_they_came() {
 async fn commands_exit_as_etcdctl_does() {
     let store = start().await;
     for (line, input, code) in [
-        ("kv get a", "", 0),
-        ("kv get", "", 128),
-        ("kv put a", "", 128),
-        ("kv put a", "1", 0),
-        ("kv del --prefix", "", 128),
-        ("kv del --from-key", "", 128),
-        ("kv undelete --prefix --at 1", "", 128),
+        ("get a", "", 0),
+        ("get", "", 128),
+        ("put a", "", 128),
+        ("put a", "1", 0),
+        ("del --prefix", "", 128),
+        ("del --from-key", "", 128),
+        ("undelete --prefix --at 1", "", 128),
         ("lease keep-alive 77 --once", "", 1),
         ("lease keep-alive 77", "", 0),
-        ("kv get a --min-mod-rev 3 --max-mod-rev 2", "", 128),
+        ("get a --min-mod-rev 3 --max-mod-rev 2", "", 128),
         ("txn", "nonsense", 3),
         ("lease revoke 77", "", 1),
         ("endpoint health --cluster", "", 0),
@@ -111,9 +111,9 @@ async fn commands_exit_as_etcdctl_does() {
     assert_eq!(store.exit_code(&["lock", "l", "sh", "-c", "exit 7"], "").await, 7);
     assert_eq!(store.exit_code(&["user", "add", "u", "--new-user-password", ""], "").await, 128);
     assert_eq!(store.exit_code(&["user", "get", "u"], "").await, 1, "nobody without a password was made");
-    store.check("kv get a", "a\n1\n").await;
-    assert_eq!(store.exit_code(&["kv", "del", "", "--prefix"], "").await, 0, "who names all of them gets it");
-    store.check("kv get a", "").await;
+    store.check("get a", "a\n1\n").await;
+    assert_eq!(store.exit_code(&["del", "", "--prefix"], "").await, 0, "who names all of them gets it");
+    store.check("get a", "").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -165,7 +165,7 @@ async fn an_alarm_makes_a_member_unhealthy() {
 async fn revisions_select_keys() {
     let store = start().await;
     for key in ["a", "b", "c", "a"] {
-        store.check(&format!("kv put {key} 1"), "OK\n").await;
+        store.check(&format!("put {key} 1"), "OK\n").await;
     }
     for (flags, expected) in [
         ("--min-create-rev 3", "b\n\nc\n\n"),
@@ -173,6 +173,6 @@ async fn revisions_select_keys() {
         ("--min-mod-rev 4", "a\n\nc\n\n"),
         ("--max-mod-rev 3", "b\n\n"),
     ] {
-        store.check(&format!("kv get --prefix --keys-only {flags}"), expected).await;
+        store.check(&format!("get --prefix --keys-only {flags}"), expected).await;
     }
 }

@@ -8,7 +8,7 @@ use super::start;
 async fn an_image_is_described_and_hashes_as_its_member_does() {
     let store = start().await;
     for key in ["a", "b", "a"] {
-        store.check(&format!("kv put {key} 1"), "OK\n").await;
+        store.check(&format!("put {key} 1"), "OK\n").await;
     }
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("image").display().to_string();

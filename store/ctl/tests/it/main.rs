@@ -156,31 +156,31 @@ impl Store {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keys_are_written_read_and_deleted() {
     let store = start().await;
-    store.check("kv put a 1", "OK\n").await;
-    store.check("kv put a 2 --prev-kv", "OK\na\n1\n").await;
-    store.check("kv get a", "a\n2\n").await;
-    store.check("kv get a --at 2", "a\n1\n").await;
-    store.check("kv diff --from 2 --prefix", "~ a\n  < 1\n  > 2\n").await;
-    let json = store.run_ctl("kv diff --from 2 --prefix -w json").await.unwrap();
+    store.check("put a 1", "OK\n").await;
+    store.check("put a 2 --prev-kv", "OK\na\n1\n").await;
+    store.check("get a", "a\n2\n").await;
+    store.check("get a --at 2", "a\n1\n").await;
+    store.check("diff --from 2 --prefix", "~ a\n  < 1\n  > 2\n").await;
+    let json = store.run_ctl("diff --from 2 --prefix -w json").await.unwrap();
     assert!(
         json.starts_with("{\"after\":{")
             && json.contains("\"before\":{")
             && json.contains("\"value\":\"MQ==\""),
         "{json}"
     );
-    let fields = store.run_ctl("kv diff --from 2 --prefix -w fields").await.unwrap();
+    let fields = store.run_ctl("diff --from 2 --prefix -w fields").await.unwrap();
     assert!(
         fields.starts_with("\"BeforeKey\" : \"a\"\n") && fields.contains("\"AfterValue\" : \"2\"\n"),
         "{fields}"
     );
-    store.check("kv del --prefix a --prev-kv", "1\na\n2\n").await;
-    store.check("kv del a", "0\n").await;
-    store.check("kv undelete a", "1 keys restored in 1 transactions, revision 5\n").await;
-    store.check("kv get a", "a\n2\n").await;
-    store.check("kv compact 5", "compacted revision 5\n").await;
-    let fields = store.run_ctl("kv put b 1 -w fields").await.unwrap();
+    store.check("del --prefix a --prev-kv", "1\na\n2\n").await;
+    store.check("del a", "0\n").await;
+    store.check("undelete a", "1 keys restored in 1 transactions, revision 5\n").await;
+    store.check("get a", "a\n2\n").await;
+    store.check("compact 5", "compacted revision 5\n").await;
+    let fields = store.run_ctl("put b 1 -w fields").await.unwrap();
     assert!(fields.contains("\"Revision\" : 6\n"), "{fields}");
-    let json = store.run_ctl("kv put b 2 --prev-kv -w json").await.unwrap();
+    let json = store.run_ctl("put b 2 --prev-kv -w json").await.unwrap();
     assert!(
         json.contains(
             r#""prev_kv":{"create_revision":6,"key":"Yg==","mod_revision":6,"value":"MQ==","version":1}"#
@@ -194,15 +194,15 @@ async fn large_responses_are_accepted_unless_limited() {
     let store = start().await;
     let value = "v".repeat(1 << 20);
     for key in ["k1", "k2", "k3", "k4", "k5"] {
-        assert_eq!(store.run_ctl_with(&["kv", "put", key], &value).await.as_deref(), Ok("OK\n"));
+        assert_eq!(store.run_ctl_with(&["put", key], &value).await.as_deref(), Ok("OK\n"));
     }
-    store.refuse("kv get --prefix k --max-recv-bytes 4194304", "the limit is: 4194304 bytes").await;
-    let refused = store.run_ctl_with(&["kv", "put", "k6", "--max-request-bytes", "1000"], &value).await;
+    store.refuse("get --prefix k --max-recv-bytes 4194304", "the limit is: 4194304 bytes").await;
+    let refused = store.run_ctl_with(&["put", "k6", "--max-request-bytes", "1000"], &value).await;
     assert_eq!(refused.unwrap_err(), "trying to send message larger than max (1048584 vs. 1000)");
-    let deleted = store.run_ctl("kv del --prefix k --prev-kv").await.unwrap();
+    let deleted = store.run_ctl("del --prefix k --prev-kv").await.unwrap();
     assert_eq!(deleted.len(), "5\n".len() + 5 * ("k1\n".len() + value.len() + 1));
     // One watch response contains five deletions, each with its previous value.
-    let words = ["kv", "watch", "--prefix", "k", "--rev", "7", "--prev-kv"];
+    let words = ["watch", "--prefix", "k", "--rev", "7", "--prev-kv"];
     let seen = store.see(&words, |text| text.matches("DELETE").count() == 5).await;
     assert!(seen.len() > 5 * value.len());
 }
@@ -211,10 +211,10 @@ async fn large_responses_are_accepted_unless_limited() {
 async fn errors_are_reported() {
     let store = start().await;
     let cases = [
-        ("kv put a 1 --lease 7f", "etcdserver: requested lease not found"),
-        ("kv put a 1 --lease xyz", "not a hexadecimal number"),
-        ("kv get", "specify a key"),
-        ("kv get a --at 99", "future revision"),
+        ("put a 1 --lease 7f", "etcdserver: requested lease not found"),
+        ("put a 1 --lease xyz", "not a hexadecimal number"),
+        ("get", "specify a key"),
+        ("get a --at 99", "future revision"),
         ("member remove xyz", "expecting ID in Hex"),
         ("member remove 77", "etcdserver: member not found"),
         ("lease revoke 77", "etcdserver: requested lease not found"),
@@ -231,29 +231,28 @@ async fn output_matches_etcdctl() {
     let granted = store.run_ctl("lease grant 600").await.unwrap();
     let lease = granted.split_whitespace().nth(1).unwrap().to_owned();
     assert_eq!(granted, format!("lease {lease} granted with TTL(600s)\n"));
-    store.check(&format!("kv put k v --lease {lease}"), "OK\n").await;
+    store.check(&format!("put k v --lease {lease}"), "OK\n").await;
     let renewed = store.run_ctl(&format!("lease keep-alive {lease} --once")).await;
     assert_eq!(renewed, Ok(format!("lease {lease} keepalived with TTL(600)\n")));
     let time_to_live = format!("lease timetolive {lease} --keys");
     for ours in [
-        "kv get k",
+        "get k",
         "lease list",
         &time_to_live,
         "member list",
         "member list -w table",
         "endpoint hashkv",
         "endpoint hashkv --rev 2",
-        "kv put k w --prev-kv",
-        "kv put k w --prev-kv",
-        "kv del none",
+        "put k w --prev-kv",
+        "put k w --prev-kv",
+        "del none",
     ] {
-        let theirs = ours.trim_start_matches("kv ");
-        let Some(expected) = store.etcdctl(theirs).await else { return test_support::skip("etcdctl") };
+        let Some(expected) = store.etcdctl(ours).await else { return test_support::skip("etcdctl") };
         let output = store.run_ctl(ours).await.unwrap();
         // Ignore whitespace because etcdctl aligns table cells differently. Each put changes the store, so
         // only the first line of its output is compared.
         let plain = |text: &str| text.replace("http://", "").split_whitespace().collect::<Vec<_>>().join(" ");
-        match ours.starts_with("kv put") {
+        match ours.starts_with("put") {
             true => assert_eq!(output.lines().next(), expected.lines().next(), "{ours}"),
             // etcdctl before 3.6 does not print the revision.
             false if ours.contains("hashkv") => {
@@ -264,8 +263,8 @@ async fn output_matches_etcdctl() {
     }
     assert!(store.run_ctl("endpoint health").await.unwrap().contains("is healthy"));
     store.check(&format!("lease revoke {lease}"), &format!("lease {lease} revoked\n")).await;
-    store.check("kv get k --keys-only", "k\n\n").await;
-    store.check("kv get --prefix --count-only", "1\n").await;
+    store.check("get k --keys-only", "k\n\n").await;
+    store.check("get --prefix --count-only", "1\n").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -304,7 +303,7 @@ async fn keys_are_printed_as_etcdctl_prints_them() {
     for (key, value) in
         [("k1", "3"), ("k2", "two\nlines\t\"\u{e4}\u{1}"), ("k3", "1"), ("k3", "2"), ("l", "")]
     {
-        store.run_ctl_with(&["kv", "put", key, value], "").await.unwrap();
+        store.run_ctl_with(&["put", key, value], "").await.unwrap();
     }
     let lines = [
         "get k1",
@@ -325,7 +324,7 @@ async fn keys_are_printed_as_etcdctl_prints_them() {
         for format in ["simple", "json", "fields"] {
             let line = format!("{line} -w {format}");
             let Some(expected) = store.etcdctl(&line).await else { return test_support::skip("etcdctl") };
-            let output = store.run_ctl(&format!("kv {line}")).await.unwrap();
+            let output = store.run_ctl(&line).await.unwrap();
             // etcdctl before 3.5 prints decimal IDs in `fields` despite `--hex`.
             let hex = line.contains("--hex -w fields");
             let stable = |text: &str| match hex {
@@ -339,14 +338,14 @@ async fn keys_are_printed_as_etcdctl_prints_them() {
         }
     }
     let line = "get --prefix k3 --print-value-only";
-    assert_eq!(store.run_ctl(&format!("kv {line}")).await.ok(), store.etcdctl(line).await, "{line}");
+    assert_eq!(store.run_ctl(line).await.ok(), store.etcdctl(line).await, "{line}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn transactions_are_read_and_printed_as_etcdctl_does() {
     let store = start().await;
-    store.check("kv put a 1", "OK\n").await;
-    store.check("kv put b 2", "OK\n").await;
+    store.check("put a 1", "OK\n").await;
+    store.check("put b 2", "OK\n").await;
     let input = "value(\"a\") = \"1\"\nmod(\"b\")  > \"0\"\nver(\"none\") = \"0\"\n\n\
                  get a\nget a c\nget none\ndel none\n\nget b\n\n";
     for input in [input.to_owned(), input.replace("= \"1\"", "!= \"1\""), "\n\n\n".to_owned()] {
@@ -392,12 +391,12 @@ async fn a_lock_is_held_while_a_command_runs() {
     let words = [["lock", "l", "sh", "-c", &first], ["lock", "l", "sh", "-c", &second]];
     let held = Box::pin(store.run_ctl_with(&words[0], ""));
     let waiting = Box::pin(async {
-        while store.run_ctl("kv get --prefix l/").await.unwrap().is_empty() {
+        while store.run_ctl("get --prefix l/").await.unwrap().is_empty() {
             tokio::task::yield_now().await;
         }
         let waiting = Box::pin(store.run_ctl_with(&words[1], ""));
         let release = async {
-            while store.run_ctl("kv get --prefix l/ --count-only").await.unwrap() != "2\n" {
+            while store.run_ctl("get --prefix l/ --count-only").await.unwrap() != "2\n" {
                 tokio::task::yield_now().await;
             }
             std::fs::write(&go, "").unwrap();
@@ -410,10 +409,10 @@ async fn a_lock_is_held_while_a_command_runs() {
     assert!(log.starts_with("l/") && log.ends_with(" 2\nsecond\n"), "{log}");
     let failed = store.run_ctl_with(&["lock", "l", "sh", "-c", "exit 3"], "").await;
     assert_eq!(failed.unwrap_err(), "exit status 3");
-    store.check("kv get --prefix l/", "").await;
+    store.check("get --prefix l/", "").await;
     store.check("lease list", "found 0 leases\n").await;
     let shown = store.see(&["lock", "m"], |text| text.ends_with("\n\n")).await;
-    store.check("kv get --prefix m/", &shown).await;
+    store.check("get --prefix m/", &shown).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -24,7 +24,7 @@ async fn certificates_are_verified_by_default() {
     let (mut store, Files { ca, cert, key }) = start_with_tls(scratch, &ours).await;
     let tls_flags = ["--cert", word(&cert), "--key", word(&key)];
     let run_ctl = async |store: &Store, words: &[&str]| store.run_ctl_with(words, "").await;
-    let base = [&["kv", "put", "k", "v"], &tls_flags[..]].concat();
+    let base = [&["put", "k", "v"], &tls_flags[..]].concat();
 
     let known = [&base[..], &["--cacert", word(&ca)]].concat();
     assert_eq!(run_ctl(&store, &known).await.as_deref(), Ok("OK\n"));
@@ -33,7 +33,7 @@ async fn certificates_are_verified_by_default() {
     let insisting = [&unknown[..], &["--insecure-skip-tls-verify"]].concat();
     assert_eq!(run_ctl(&store, &insisting).await.as_deref(), Ok("OK\n"));
     // The flag only skips server verification. The client still needs a certificate.
-    let nobody = ["kv", "get", "k", "--insecure-skip-tls-verify"];
+    let nobody = ["get", "k", "--insecure-skip-tls-verify"];
     run_ctl(&store, &nobody).await.unwrap_err();
 
     store.url = store.url.replace("https://", "");
@@ -47,10 +47,10 @@ async fn a_mirror_is_kept_over_tls() {
     let source = start().await;
     let ours = TestCa::new("ours");
     let (destination, Files { ca, cert, key }) = start_with_tls(tempfile::tempdir().unwrap(), &ours).await;
-    source.check("kv put app/a 1", "OK\n").await;
+    source.check("put app/a 1", "OK\n").await;
     let tls = ["--dest-cacert", word(&ca), "--dest-cert", word(&cert), "--dest-key", word(&key)];
     let mirror = [&["make-mirror", &destination.url][..], &tls].concat();
-    let watch = ["kv", "watch", "--prefix", "app/", "--rev", "1"];
+    let watch = ["watch", "--prefix", "app/", "--rev", "1"];
     let tls_flags = ["--cacert", word(&ca), "--cert", word(&cert), "--key", word(&key)];
     let watch = [&watch[..], &tls_flags].concat();
     tokio::select! {

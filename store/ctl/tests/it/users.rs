@@ -1,4 +1,4 @@
-//! Tests `kontiki auth`, `user` and `role`, comparing with etcdctl if it is installed.
+//! Tests `kontiki store auth`, `user` and `role`, comparing with etcdctl if it is installed.
 
 use super::start;
 
@@ -10,11 +10,11 @@ async fn user_and_role_commands_match_etcdctl() {
     store.refuse("auth enable", "etcdserver: root user does not exist").await;
     store.check("user add root:secret", "User root created\n").await;
     // `--user` is ignored while authentication is disabled.
-    store.check("kv put a 1 --user root:secret", "OK\n").await;
+    store.check("put a 1 --user root:secret", "OK\n").await;
     store.check("auth enable", "Authentication Enabled\n").await;
-    store.refuse("kv get a", "etcdserver: user name is empty").await;
-    store.refuse("kv get a --user root:wrong", "etcdserver: authentication failed").await;
-    store.check("kv get a --user root --password secret", "a\n1\n").await;
+    store.refuse("get a", "etcdserver: user name is empty").await;
+    store.refuse("get a --user root:wrong", "etcdserver: authentication failed").await;
+    store.check("get a --user root --password secret", "a\n1\n").await;
     let root = "--user root:secret";
     store.check(&format!("auth status {root}"), "Authentication Status: true\nAuthRevision: 4\n").await;
     store.check(&format!("role add app {root}"), "Role app created\n").await;
@@ -42,10 +42,10 @@ async fn user_and_role_commands_match_etcdctl() {
     let everything = "Role root\nKV Read:\n\t[, <open ended>\nKV Write:\n\t[, <open ended>\n";
     store.check(&format!("role get root {root}"), everything).await;
     let ann = "--user ann:pw";
-    store.check(&format!("kv put app/1 v {ann}"), "OK\n").await;
-    store.refuse(&format!("kv put conf v {ann}"), "etcdserver: permission denied").await;
-    store.check(&format!("kv get app/1 {ann}"), "app/1\nv\n").await;
-    store.refuse(&format!("kv diff --prefix --from 2 {ann}"), "etcdserver: permission denied").await;
+    store.check(&format!("put app/1 v {ann}"), "OK\n").await;
+    store.refuse(&format!("put conf v {ann}"), "etcdserver: permission denied").await;
+    store.check(&format!("get app/1 {ann}"), "app/1\nv\n").await;
+    store.refuse(&format!("diff --prefix --from 2 {ann}"), "etcdserver: permission denied").await;
     let image = scratch.path().join("image");
     store.refuse(&format!("snapshot save {} {ann}", image.display()), "permission denied").await;
     store.run_ctl(&format!("snapshot save {} {root}", image.display())).await.unwrap();
@@ -62,7 +62,7 @@ async fn user_and_role_commands_match_etcdctl() {
     store.check(&format!("role delete app {root}"), "Role app deleted\n").await;
     store.refuse(&format!("user delete root {root}"), "etcdserver: invalid auth management").await;
     store.check(&format!("auth disable {root}"), "Authentication Disabled\n").await;
-    store.check("kv get a", "a\n1\n").await;
+    store.check("get a", "a\n1\n").await;
     store.refuse("role grant-permission app execute k", "possible values: read, write, readwrite").await;
-    store.refuse("kv get a --password x", "--user").await;
+    store.refuse("get a --password x", "--user").await;
 }

@@ -1,4 +1,4 @@
-//! `kv watch`, from the command line and from standard input.
+//! `watch`, from the command line and from standard input.
 
 use clap::Parser;
 use tokio::io::{AsyncWriteExt, BufReader, duplex};
@@ -11,15 +11,15 @@ async fn a_watch_runs_a_command_for_each_change() {
     let store = start().await;
     let scratch = tempfile::tempdir().unwrap();
     let log = scratch.path().join("log").display().to_string();
-    store.check("kv put w 1", "OK\n").await;
-    store.check("kv del w", "1\n").await;
+    store.check("put w 1", "OK\n").await;
+    store.check("del w", "1\n").await;
     let script = format!("echo $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_KEY $ETCD_WATCH_VALUE >> {log}");
-    let words = ["kv", "watch", "w", "--rev", "1", "--", "sh", "-c", &script];
+    let words = ["watch", "w", "--rev", "1", "--", "sh", "-c", &script];
     let lines = |_: &str| std::fs::read_to_string(&log).is_ok_and(|text| text.lines().count() == 2);
     assert_eq!(store.see(&words, lines).await, "PUT\nw\n1\nDELETE\nw\n\n");
     assert_eq!(std::fs::read_to_string(&log).unwrap(), "\"PUT\" \"w\" \"1\"\n\"DELETE\" \"w\" \"\"\n");
-    let output = store
-        .see(&["kv", "watch", "w", "--rev", "1", "-w", "fields"], |text| text.matches("Lease").count() == 2);
+    let output =
+        store.see(&["watch", "w", "--rev", "1", "-w", "fields"], |text| text.matches("Lease").count() == 2);
     assert!(output.await.contains("\"Type\" : DELETE\n\"Key\" : \"w\"\n\"CreateRevision\" : 0\n"));
 }
 
@@ -28,7 +28,7 @@ async fn watches_are_typed() {
     let store = start().await;
     let scratch = tempfile::tempdir().unwrap();
     let log = scratch.path().join("log").display().to_string();
-    store.check("kv put a 1", "OK\n").await;
+    store.check("put a 1", "OK\n").await;
     let (mut keyboard, input) = duplex(1 << 10);
     let shared = Shared::default();
     let mut out = shared.clone();
@@ -45,20 +45,20 @@ async fn watches_are_typed() {
         // Invalid lines are reported on stderr, and the command continues.
         until("progress\nget a\nwatch 'a\n\nwatch a --rev 1\n".to_owned(), "PUT\na\n1\n").await;
         until(format!("watch b --prefix --rev 1 -- sh -c 'echo $ETCD_WATCH_KEY >> {log}'\n"), "").await;
-        store.check("kv put b1 2", "OK\n").await;
+        store.check("put b1 2", "OK\n").await;
         until(String::new(), "PUT\nb1\n2\n").await;
-        store.check("kv put a 3", "OK\n").await;
+        store.check("put a 3", "OK\n").await;
         until(String::new(), "PUT\na\n3\n").await;
         until("progress\n".to_owned(), "progress notify: 4\n").await;
         // A watch on a compacted revision is canceled without affecting the others.
-        store.check("kv compact 4", "compacted revision 4\n").await;
+        store.check("compact 4", "compacted revision 4\n").await;
         until("watch a --rev 1\nwatch c --prev-kv\nprogress\n".to_owned(), "progress notify: 4\n").await;
-        store.check("kv put c 4", "OK\n").await;
+        store.check("put c 4", "OK\n").await;
         until(String::new(), "PUT\nc\n4\n").await;
         keyboard.shutdown().await.unwrap();
         std::future::pending::<()>().await;
     };
-    let watch = store.attempt(&["kv", "watch", "-i"], BufReader::new(input), &mut out);
+    let watch = store.attempt(&["watch", "-i"], BufReader::new(input), &mut out);
     let ended = tokio::select! {
         ended = watch => ended.unwrap().unwrap_err(),
         () = typing => unreachable!("it waits for the end of the watch"),
@@ -72,14 +72,14 @@ async fn watches_are_typed() {
 async fn an_invalid_watch_reports_an_error() {
     let store = start().await;
     for value in ["1", "2"] {
-        store.check(&format!("kv put a {value}"), "OK\n").await;
+        store.check(&format!("put a {value}"), "OK\n").await;
     }
-    store.check("kv compact 3", "compacted revision 3\n").await;
-    let error = store.run_ctl("kv watch a --rev 1").await.unwrap_err();
+    store.check("compact 3", "compacted revision 3\n").await;
+    let error = store.run_ctl("watch a --rev 1").await.unwrap_err();
     // The error omits the cancellation reason, which the command already printed on stderr.
     assert!(error.contains("watch is canceled by the server"), "{error}");
-    assert_eq!(store.exit_code(&["kv", "watch", "a", "--rev", "1"], "").await, 5);
-    store.refuse("kv watch a -i", "cannot be used with").await;
+    assert_eq!(store.exit_code(&["watch", "a", "--rev", "1"], "").await, 5);
+    store.refuse("watch a -i", "cannot be used with").await;
 }
 
 /// Repeatedly puts a value until the watch prints it.
@@ -97,7 +97,7 @@ async fn a_watch_resumes_after_losing_its_member() {
     // Wait for a leader first, because a leaderless member rejects the watch.
     put_with_retries(&servers["a"].handle(), "other", "").await;
     let all = urls.join(",");
-    let arguments = super::Arguments::try_parse_from(["kontiki", "kv", "watch", "k", "--endpoints", &all]);
+    let arguments = super::Arguments::try_parse_from(["kontiki", "watch", "k", "--endpoints", &all]);
     let shared = Shared::default();
     let (mut out, mut nothing) = (shared.clone(), &b""[..]);
     let watching = store_ctl::run_with(arguments.unwrap().command, &mut nothing, &mut out);

@@ -5,8 +5,8 @@ run_the_store() {
 	on pc 'ln -s /shared/etcdctl /usr/bin'
 	page pc 'kontiki store' &>"$MACHINES/store.log"
 	await "the member serves" grep serving "$MACHINES/store.log"
-	page pc 'put'
-	expect "the value" $'greeting\nhello' page pc 'kv get'
+	page pc 'store put'
+	expect "the value" $'greeting\nhello' page pc 'store get'
 	expect "the value" $'greeting\nhello' page pc 'etcdctl'
 	"$machine" destroy pc
 }
@@ -29,7 +29,7 @@ moving_from_etcd() {
 		own=("--name a=--name ${members[$name]}" "advertise-peer-urls http://h1=advertise-peer-urls http://$name")
 		on $name 'cp /shared/etcd.db ~operator'
 		page $name 'snapshot restore' "${own[@]}"
-		page $name 'kontiki store' "${own[@]}" "listen-peer-urls http://h1=listen-peer-urls http://$name" '...=&'
+		page $name 'kontiki store --data-dir' "${own[@]}" "listen-peer-urls http://h1=listen-peer-urls http://$name" '...=&'
 	done
 	for name in h1 h2 h3; do await "$name has the key, its revisions and its lease" expect "the key" "$before" on $name "$get"; done
 	expect "the history" old on h2 '/shared/etcdctl get greeting --rev 2 --print-value-only'

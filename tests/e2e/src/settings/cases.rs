@@ -50,7 +50,10 @@ fn command(definitions: &Definitions, text: &str) -> Vec<Use> {
     if words.is_empty() {
         return Vec::new();
     }
-    let name = (1..words.len()).map(|end| words[..end].join(" ")).find(|name| definitions.contains_key(name));
+    // Prefer the longest name, because `kontiki store` is a command and also has subcommands.
+    let first_flag = words.iter().position(|word| word.starts_with('-')).unwrap_or(words.len());
+    let mut names = (1..=first_flag).rev().map(|end| words[..end].join(" "));
+    let name = names.find(|name| definitions.contains_key(name));
     let name = name.unwrap_or_else(|| words.join(" "));
     let flags = words.iter().zip(words[1..].iter().chain([&""])).filter(|(word, _)| word.starts_with("--"));
     let flags = flags.map(|(flag, value)| (format!("{name} {flag}"), (*value).to_owned()));

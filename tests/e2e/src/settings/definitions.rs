@@ -9,7 +9,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 /// A flag with the same help text in this many commands, such as `--endpoints`, is a shared definition and
-/// needs only one case. Fewer can be a coincidence, as with `--json`.
+/// needs only one case. Fewer can be a coincidence, as with `--force`.
 const SHARING_COMMANDS_MIN: usize = 5;
 
 /// The items by name.
@@ -58,18 +58,24 @@ pub(super) fn components() -> Vec<String> {
     names
 }
 
-/// Adds a command, or its subcommands if it has any, and groups their flags by help text.
+/// Adds the subcommands of a command and, if it also runs without one, the command itself, and
+/// groups their flags by help text.
 fn add_command(
     all: &mut Definitions,
     flags: &mut BTreeMap<String, Vec<String>>,
     name: &str,
 ) -> anyhow::Result<()> {
     let help = output(Command::new(harness::kontiki()?).arg("help").args(name.split(' ').skip(1)))?;
-    if help.lines().any(|line| line.starts_with("Usage: ") && line.ends_with("<COMMAND>")) {
+    let mut usages =
+        help.lines().skip_while(|line| !line.starts_with("Usage: ")).take_while(|line| !line.is_empty());
+    if usages.clone().any(|line| line.ends_with("<COMMAND>")) {
         let words = help.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-        return words
+        words
             .filter(|word| word.starts_with(char::is_lowercase) && !matches!(*word, "help" | "kontiki"))
-            .try_for_each(|word| add_command(all, flags, &format!("{name} {word}")));
+            .try_for_each(|word| add_command(all, flags, &format!("{name} {word}")))?;
+    }
+    if usages.all(|line| line.ends_with("<COMMAND>")) {
+        return Ok(());
     }
     add(all, name, None);
     let is_flag = |line: &str| line.starts_with("  ") && line.get(6..8) == Some("--");

@@ -99,7 +99,7 @@ impl Check {
             return Ok(());
         }
         Err(Error::Input(format!(
-            "prefix {prefix:?} has keys. Delete with 'kontiki kv del --prefix {prefix}' first"
+            "prefix {prefix:?} has keys. Delete with 'kontiki store del --prefix {prefix}' first"
         )))
     }
 
