@@ -123,7 +123,7 @@ $(TARGET)/development.key:
 images: build ## Build two versions of the example image
 	@mkdir -p "$(IMAGES)"
 	@for v in 1 2; do [ -f "$(IMAGES)/hello-$$v.tar" ] || \
-		"$(KONTIKI)" image build-hello --name docker.io/library/kontiki-hello:$$v --version $$v "$(IMAGES)/hello-$$v.tar"; done
+		"$(KONTIKI)" image build-hello --name docker.io/library/kontiki-hello:$$v --page-version $$v "$(IMAGES)/hello-$$v.tar"; done
 
 console: deps
 	@bins/xtask/console.sh "$(KONTIKI_CONSOLE_FILES)"

@@ -48,8 +48,8 @@ struct Enable {
     /// Name of the add-on
     name: Name,
     /// Container image
-    #[arg(long, default_value = "prom/prometheus:v3.5.0")]
-    image: String,
+    #[arg(long, value_name = "IMAGE", default_value = "prom/prometheus:v3.5.0")]
+    container_image: String,
     /// Additional rules: a Prometheus rule file or one PrometheusRule; may be repeated
     #[arg(long, value_name = "FILE")]
     rules: Vec<PathBuf>,
@@ -76,7 +76,7 @@ impl Action {
         match self {
             Self::Enable(Enable {
                 name: Name::Prometheus,
-                image,
+                container_image: image,
                 rules,
                 interval,
                 storage,

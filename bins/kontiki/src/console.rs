@@ -29,7 +29,7 @@ pub struct Console {
     no_browser: bool,
     /// Address of the console, such as a forwarded port [default: the API host with the console port]
     #[arg(long, value_name = "HOST:PORT")]
-    address: Option<Authority>,
+    console_address: Option<Authority>,
 }
 
 #[derive(Deserialize)]
@@ -53,13 +53,13 @@ impl Console {
         let issued = api.json::<Code>(Method::POST, "/kontiki/v1/console", None).await;
         let Code { code, port } = issued.context("cannot sign in to the console")?;
         let own = format!("{}:{port}", api.server.host().unwrap_or_default());
-        let origin = format!("https://{}", self.address.as_ref().map_or(own, Authority::to_string));
+        let origin = format!("https://{}", self.console_address.as_ref().map_or(own, Authority::to_string));
         // Verify the console's certificate in the CLI, because a browser that does not trust the cluster CA
         // cannot distinguish the console from another process listening on its port.
         let console = api.at(origin.parse::<Uri>()?)?;
         let response = console.json::<Value>(Method::GET, "/console/v1/ping", None).await;
         response.with_context(|| {
-            format!("this cluster's console is not at {origin}; specify its address with --address")
+            format!("this cluster's console is not at {origin}; specify its address with --console-address")
         })?;
         Ok(format!("{origin}/#code={code}"))
     }

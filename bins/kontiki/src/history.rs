@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use store_ctl::Table;
 
-use crate::cluster::Cluster;
+use crate::{cluster::Cluster, output::Output};
 
 /// Arguments that select objects.
 #[derive(Args)]
@@ -20,7 +20,7 @@ struct Selection {
     #[arg(value_name = "TYPE[/NAME]")]
     object: Option<String>,
     /// Namespace [default: the context's namespace if TYPE is given, otherwise all]
-    #[arg(short, long)]
+    #[arg(short, long, value_name = "NAME")]
     namespace: Option<String>,
     #[command(flatten)]
     cluster: Cluster,
@@ -54,9 +54,8 @@ pub struct History {
     /// Permanently erase the old values of one Secret. Authors and timestamps are retained
     #[arg(long, requires = "object", conflicts_with_all = ["from", "to", "all", "all_namespaces"])]
     purge: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// Show the differences between two points in time.
@@ -80,9 +79,8 @@ pub struct Diff {
     /// Also show status and controller-owned objects
     #[arg(long)]
     all: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// Restore a deleted object, or a namespace with its contents.
@@ -104,9 +102,8 @@ pub struct Undelete {
     /// Only show what would be done
     #[arg(long)]
     dry_run: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    output: Output,
 }
 
 /// Roll back an object or a namespace to a point in time.
@@ -136,9 +133,8 @@ pub struct Rollback {
     /// Only show what would be done
     #[arg(long)]
     dry_run: bool,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    output: Output,
 }
 
 impl Selection {
@@ -176,7 +172,7 @@ impl History {
         let (api, mut query) = self.selection.open(self.all_namespaces).await?;
         if self.purge {
             let done: wire::Purged = call_endpoint(&api, Method::POST, "purge", &query).await?;
-            return if self.json {
+            return if self.output.is_json() {
                 as_json(&done)
             } else {
                 let mut lines = vec![format!("Old values erased: {}", done.purged)];
@@ -202,7 +198,7 @@ impl History {
                 break (page.oldest, page.gaps.iter().map(ToString::to_string).collect::<Vec<_>>());
             }
         };
-        if self.json {
+        if self.output.is_json() {
             gaps.iter().for_each(|gap| eprintln!("{gap}"));
             return as_json(&entries);
         }
@@ -252,7 +248,7 @@ impl Diff {
         query.push("from", self.from.as_str());
         add(&mut query, &[("to", &self.to)], &[("all", self.all)]);
         let diff: wire::Diff = call_endpoint(&api, Method::GET, "diff", &query).await?;
-        if self.json {
+        if self.output.is_json() {
             return as_json(&diff);
         }
         let mut lines = Vec::new();
@@ -286,7 +282,13 @@ impl Diff {
 
 impl Undelete {
     pub fn run(self) -> anyhow::Result<()> {
-        restore("undelete", &self.selection, &[("to", &self.to)], &[("dryRun", self.dry_run)], self.json)
+        restore(
+            "undelete",
+            &self.selection,
+            &[("to", &self.to)],
+            &[("dryRun", self.dry_run)],
+            self.output.is_json(),
+        )
     }
 }
 
@@ -296,7 +298,7 @@ impl Rollback {
         let flags = [("dryRun", self.dry_run), ("prune", self.prune)];
         let since = self.unchanged_since.map(|revision| revision.to_string());
         let values = [("to", &self.to), ("before", &before), ("unchangedSince", &since)];
-        restore("rollback", &self.selection, &values, &flags, self.json)
+        restore("rollback", &self.selection, &values, &flags, self.output.is_json())
     }
 }
 

@@ -1,6 +1,7 @@
-//! Print macros that tolerate a closed pipe. All commands use them instead of the standard macros, which
-//! panic on a closed pipe. For example, `kontiki up | head` must still start the cluster, and an upgrade must
-//! not abort halfway.
+//! The `--output` flag, and print macros that tolerate a closed pipe.
+//!
+//! All commands use these macros instead of the standard ones, which panic on a closed pipe. For example,
+//! `kontiki up | head` must still start the cluster, and an upgrade must not abort halfway.
 
 use std::{
     fmt,
@@ -22,6 +23,27 @@ macro_rules! eprint {
 
 macro_rules! eprintln {
     ($($text:tt)*) => { eprint!("{}\n", format_args!($($text)*)) };
+}
+
+/// The `--output` flag of a command that prints either text or JSON.
+#[derive(clap::Args)]
+pub struct Output {
+    /// Output format
+    #[arg(long, short, value_name = "FORMAT", default_value = "text")]
+    output: Format,
+}
+
+#[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
+enum Format {
+    #[value(alias = "table")]
+    Text,
+    Json,
+}
+
+impl Output {
+    pub fn is_json(&self) -> bool {
+        self.output == Format::Json
+    }
 }
 
 /// Writes to stdout, ignoring a broken pipe. Any other error exits the process, so that truncated output does

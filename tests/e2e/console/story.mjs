@@ -265,11 +265,11 @@ await runSteps({
       headers.filter((name) => /cookie|referer|session|authorization/.test(name)),
       [],
     );
-    await alice.getByText(`kontiki console --context b --address ${host}`).waitFor();
+    await alice.getByText(`kontiki console --context b --console-address ${host}`).waitFor();
     await examine(alice, "switched");
     // Signing in opens a new tab, and the waiting tab then resumes its view.
     const opened = await alice.context().newPage();
-    await opened.goto(await alice.link("--address", host));
+    await opened.goto(await alice.link("--console-address", host));
     await alice.getByRole("heading", { name: "Pods" }).waitFor();
     await opened.close();
     await alice.getByText("This is cluster a. The link was meant for cluster b.").waitFor();

@@ -84,7 +84,7 @@ upgrade_key() {
 }
 
 # FILE: signs a binary in /shared.
-sign() { "$KONTIKI" release sign "$MACHINES$1" --key-file "$MACHINES/shared/release.key" >&2; }
+sign() { "$KONTIKI" release sign "$MACHINES$1" --secret-key "$MACHINES/shared/release.key" >&2; }
 
 # MACHINE [KEY]: replaces the machine's upgrade key. Unlike `install`, this does not restart the service.
 pin() { on "$1" "sed -i /^upgrade-key:/d /etc/kontiki/config.yaml; echo 'upgrade-key: ${2:-$(upgrade_key)}' >>/etc/kontiki/config.yaml"; }

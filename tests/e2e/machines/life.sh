@@ -144,7 +144,12 @@ refuses_untrusted_binaries() {
 	chmod 755 "$MACHINES$file"
 	prints 'minisig does not exist' book s1 'sudo kontiki upgrade %' $file || fail "an unsigned binary was not refused"
 	[ ! -e "$MACHINES/shared/ran-on-s1" ] || fail "an unsigned binary was executed"
-	book n1 'kontiki release sign % --key-file %' $file /shared/release.key
+	# With PREVIOUS, n1 may run version 0.1, in which this flag has another name.
+	if [ -n "${PREVIOUS:-}" ]; then
+		sign $file
+	else
+		book n1 'kontiki release sign % --secret-key %' $file /shared/release.key
+	fi
 	pin n2 "$(book n1 'kontiki release keygen %' /shared/other.key)"
 	prints 'n2.*not signed with' book s1 'sudo kontiki upgrade %' $file || fail "n2 did not refuse a foreign signature"
 	[ -e "$MACHINES/shared/ran-on-s1" ] || fail "the signed binary left no trace on s1"

@@ -32,8 +32,8 @@ document=$here/../../../docs/disaster-recovery.md
 # Like `page`, but runs a dry run and then the real command, which must take the announced steps.
 page_as_planned() {
 	local plan outcome steps='jq ".steps[] | del(.note)"'
-	plan=$(page "$@" '--dry-run=--dry-run --json') || fail "the plan is incomplete: $plan"
-	outcome=$(page "$@" --dry-run=--json) || fail "the outcome is incomplete: $outcome"
+	plan=$(page "$@" '--dry-run=--dry-run -o json') || fail "the plan is incomplete: $plan"
+	outcome=$(page "$@" '--dry-run=-o json') || fail "the outcome is incomplete: $outcome"
 	diff <(on "$1" "$steps" <<<"$plan") <(on "$1" "$steps" <<<"$outcome") || fail "the outcome differs from the dry run"
 }
 

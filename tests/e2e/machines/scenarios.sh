@@ -193,7 +193,7 @@ miss_ca_rotation() {
 	pick name s3 s1 s2
 	healthy=$(other_than "$name")
 	revert_after "$name" as_operator "$healthy" 'sudo kontiki rotate ca'
-	await "$name has left" as_operator "$healthy" "sudo kontiki leave --server $name"
+	await "$name has left" as_operator "$healthy" "sudo kontiki leave --server-name $name"
 	rejoin_old_server "$name" "$healthy"
 	back_up
 }

@@ -238,7 +238,7 @@ chapter_benchmark() {
 chapter_move() {
 	local began
 	began=$(now_ms)
-	timed as_operator s2 "sudo kontiki volume move $claim --to s1"
+	timed as_operator s2 "sudo kontiki volume move $claim --to-node s1"
 	await_writes
 	figure "move: ms in total" $(($(now_ms) - began))
 	figure "move: ms of downtime" "$(downtime_ms "$began")" 15000
@@ -292,7 +292,7 @@ chapter_reboot() {
 chapter_cluster_loss() {
 	local name time began
 	book s2 'sudo kontiki backup now'
-	as_operator s2 "sudo kontiki volume move $claim --to s1"
+	as_operator s2 "sudo kontiki volume move $claim --to-node s1"
 	await_writes
 	book s2 'sudo kontiki volume backup %' $claim
 	time=$(last_backup time)

@@ -58,7 +58,7 @@ read -r survivor victim < <(kubectl get nodes -o jsonpath='{.items[*].metadata.n
 
 kubectl cordon "$victim" >/dev/null
 sed -E 's/^( *for:) .*/\1 15s/; /^ *interval: /d; s/^( *-) interval: .*/\1 interval: 5s/' "$rules" >"$work/rules.yaml"
-"$kontiki" addon enable prometheus --image mixin:1 --interval 5 --rules "$work/rules.yaml" >/dev/null
+"$kontiki" addon enable prometheus --container-image mixin:1 --interval 5s --rules "$work/rules.yaml" >/dev/null
 is_ready() { "$kontiki" addon list | grep -q '^prometheus  *ready'; }
 await "Prometheus runs" 90 is_ready
 kubectl uncordon "$victim" >/dev/null
@@ -156,7 +156,7 @@ await "$(wc -l <"$work/empty") more have data after a read and a write have fail
 shown_to_stranger() { kubectl --as stranger get --raw /kontiki/v1/alerts | jq -r '.alerts[].name'; }
 await "a user without rights sees none of them" 1 shown_to_stranger
 
-"$kontiki" addon enable prometheus --image mixin:1 --storage 1 >/dev/null
+"$kontiki" addon enable prometheus --container-image mixin:1 --storage 1 >/dev/null
 retention() { kubectl -n kube-system get deployment kontiki-prometheus -o json | grep -q 'retention.size=8192MB'; }
 await "retention follows the volume that exists, not the flag" 1 retention
 

@@ -17,7 +17,7 @@ ip address add 192.0.2.1/32 dev lo
 k() { "$kubectl" --kubeconfig "$scratch/kubeconfig" --cache-dir "$scratch/cache" --request-timeout 20s "$@"; }
 
 is_ready() {
-	"$KONTIKI" kubeconfig --data-dir server --server https://127.0.0.1:6443 >"$scratch/kubeconfig" && k get --raw /readyz
+	"$KONTIKI" kubeconfig --data-dir server --api-server https://127.0.0.1:6443 >"$scratch/kubeconfig" && k get --raw /readyz
 }
 
 start() {

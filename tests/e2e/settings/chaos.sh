@@ -25,7 +25,7 @@ kubectl create clusterrolebinding operator --clusterrole cluster-admin --service
 prints '1 passed, 0 failed' kontiki chaos --apply "$example/config" --apply binding.yaml --service-account default/operator \
 	--workload-command "kubectl create -f $example/steps/1-create.yaml" --webhooks webhook.yaml --replicas 2 \
 	--check 'kubectl get node node-2' --nodes 2 --kill-leader \
-	--replay plan.json --timeout 60s --settle 4s --output leader \
+	--replay plan.json --timeout 60s --settle 4s --out leader \
 	--check 'kubectl get databases -l admitted | grep orders' -- "${controller[@]}" name '{webhook-port}' '{webhook-certs}'
 grep 'leader kill' leader/junit.xml
 

@@ -12,9 +12,9 @@ await fetch web web
 await prints '^\{' kontiki status --output json
 await kontiki doctor --data-dir "$cluster" --bundle bundle.tar.gz
 tar -tf bundle.tar.gz
-prints https://localhost:7443 kontiki console --no-browser --address localhost:7443
+prints https://localhost:7443 kontiki console --no-browser --console-address localhost:7443
 cp /bin/busybox busybox
-kontiki image build-hello other.tar --name example.test/other:2 --version 2 --busybox busybox
+kontiki image build-hello other.tar --name example.test/other:2 --page-version 2 --busybox busybox
 kontiki image import other.tar --data-dir "$cluster"
 kontiki image rm example.test/other:2 --force --data-dir "$cluster"
 gzip <other.tar | kontiki image import - --data-dir "$cluster" | grep 'other:2 sha256:'
@@ -31,24 +31,24 @@ revision=(-n shop -o 'jsonpath={.metadata.resourceVersion}')
 kubectl create namespace shop
 first=$(kubectl create configmap a --from-literal key=one "${revision[@]}")
 second=$(kubectl patch configmap a -p '{"data": {"key": "two"}}' "${revision[@]}")
-prints "$second" kontiki history configmap --all-namespaces --from "$first" --to "$second" --limit 5 --all --json
-prints two kontiki diff configmap --all-namespaces --from "$first" --to "$second" --all --json
+prints "$second" kontiki history configmap --all-namespaces --from "$first" --to "$second" --limit 5 --all --output json
+prints two kontiki diff configmap --all-namespaces --from "$first" --to "$second" --all --output json
 prints two kontiki diff configmap/a --namespace shop --from "$first"
-kontiki rollback configmap/a --namespace shop --before "$second" --unchanged-since "$second" --dry-run --json
+kontiki rollback configmap/a --namespace shop --before "$second" --unchanged-since "$second" --dry-run --output json
 prints two kubectl -n shop get configmap a -o yaml
 kubectl -n shop create secret generic b --from-literal key=one
 kontiki rollback namespace/shop --to "$first" --prune
 refuses NotFound kubectl -n shop get secret b
 kontiki history secret/b --namespace shop --purge
 kubectl -n shop delete configmap a
-kontiki undelete configmap/a --namespace shop --dry-run --json
+kontiki undelete configmap/a --namespace shop --dry-run --output json
 kontiki undelete configmap/a --namespace shop --to "$second"
 prints two kubectl -n shop get configmap a -o yaml
 kontiki kubeconfig --at "$first" >past
 prints 'key: one' kubectl --kubeconfig past -n shop get configmap a -o yaml
 
 echo 'groups: [{name: own, rules: [{alert: OwnAlert, expr: up == 0}]}]' >rules.yaml
-kontiki addon enable prometheus --image example.test/other:2 --rules rules.yaml --interval 5 --storage 1 --alertmanager alerts.test:9093
+kontiki addon enable prometheus --container-image example.test/other:2 --rules rules.yaml --interval 5s --storage 1 --alertmanager alerts.test:9093
 prints OwnAlert kubectl get configmaps -A -o yaml
 prints prometheus kontiki addon list
 kontiki addon disable prometheus --delete-data
@@ -77,7 +77,7 @@ kontiki backup key >backup.key
 prints server-1 kontiki backup list
 kontiki backup verify --key-file backup.key
 
-start simulated kontiki simulate --nodes 2 --data-dir "$cluster" --server https://127.0.0.1:6443 --first 7 --own-watches 0 --zones 0 \
+start simulated kontiki simulate --nodes 2 --data-dir "$cluster" --api-server https://127.0.0.1:6443 --first 7 --own-watches 0 --zones 0 \
 	--label rack=a --no-taint --cpus 3 --memory-gib 5 --max-pods 9
 echo '{"first": 20}' >simulated.json
 start configured kontiki simulate --config simulated.json
@@ -97,7 +97,7 @@ await kubectl get widgets,nodes
 stop ephemeral
 prints leader kontiki up --ephemeral --no-controllers --no-scheduler --disable-admission-plugins ServiceAccount --fault-commands <<<leader
 
-assets=$(kontiki envtest --controllers --simulated-nodes 1 --cache-dir cache)
+assets=$(kontiki envtest --with-controllers --simulated-nodes 1 --cache-dir cache)
 echo admin,admin,1,system:masters >tokens.csv
 create_certificates
 start etcd "$assets/etcd" --listen-client-urls=http://127.0.0.1:2379

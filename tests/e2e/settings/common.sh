@@ -77,7 +77,7 @@ settings() {
 # DIR [URL]: waits for the API of the server with this data directory, and points kubectl at it.
 await_api() {
 	await test -e "$1/endpoint.json"
-	kontiki kubeconfig --data-dir "$1" --server "${2:-https://192.0.2.1:6443}" >kubeconfig
+	kontiki kubeconfig --data-dir "$1" --api-server "${2:-https://192.0.2.1:6443}" >kubeconfig
 	await kubectl get --raw /readyz
 }
 

@@ -22,7 +22,7 @@ start server kontiki server --name first --data-dir server --pki-dir keys --list
 await_api server https://192.0.2.1:6444
 kontiki kubeconfig --data-dir server --node "$node" --address 192.0.2.1 --out node-keys
 start agent kontiki agent --config node.json --name "$node" --data-dir "$PWD/agent" --address 192.0.2.1 \
-	--secondary-address 2001:db8::1 --server https://192.0.2.1:6444 --pki-dir node-keys --cluster-cidr $pods \
+	--secondary-address 2001:db8::1 --api-server https://192.0.2.1:6444 --pki-dir node-keys --cluster-cidr $pods \
 	--service-cidr $services --cloud-provider external --pod-encryption wireguard --provider-id test://1 \
 	--node-label rack=a --node-taint dedicated=a:NoSchedule --system-reserved cpu=50m --kube-reserved cpu=25m \
 	--pod-max-pids -1 --max-pods 50 --retained-logs-size 10Mi --retained-logs-age 1h --logs-otlp-url $receiver/otlp \
@@ -50,6 +50,6 @@ stop agent
 kubectl delete nodes --all
 kontiki rotate ca --data-dir server
 stop server
-kontiki agent --clean-up --data-dir "$PWD/agent" --name "$node" --server https://192.0.2.1:6444 \
+kontiki agent --clean-up --data-dir "$PWD/agent" --name "$node" --api-server https://192.0.2.1:6444 \
 	--cluster-cidr $pods --service-cidr $services
 lacks table nft list tables

@@ -83,7 +83,7 @@ echo '[{"Config": "pause.json", "RepoTags": ["example.test/pause:1"], "Layers": 
 tar -cf pause.tar manifest.json pause.json layer.tar
 ctr -n k8s.io images import pause.tar
 kontiki kubeconfig --data-dir server --node "$node" --address 192.0.2.1 --out node-keys
-agent=(--name "$node" --data-dir "$PWD/agent" --address 192.0.2.1 --server https://192.0.2.1:6443 --pki-dir node-keys)
+agent=(--name "$node" --data-dir "$PWD/agent" --address 192.0.2.1 --api-server https://192.0.2.1:6443 --pki-dir node-keys)
 start agent kontiki agent "${agent[@]}" --config node.json --container-runtime-endpoint /run/containerd/containerd.sock
 run_pod
 await fetch web web

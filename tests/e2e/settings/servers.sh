@@ -23,7 +23,7 @@ END
 start server-3 kontiki server --config joined.json --data-dir server-3 --advertise 192.0.2.3 --listen 192.0.2.3:6444
 await_api server-3 https://192.0.2.3:6444
 stop server-3
-await kontiki leave --data-dir server-2 --port 6444 --server server-3
+await kontiki leave --data-dir server-2 --port 6444 --server-name server-3
 kubectl --server https://192.0.2.1:6444 create configmap kept
 stop server-2 first
 kontiki restore --from-survivor --data-dir first --force

@@ -35,7 +35,7 @@ lacks ' --listen' kontiki token create --print-join-command
 
 cat "$KONTIKI" - <<<new >new
 chmod +x new
-kontiki release sign new --key-file release.key
+kontiki release sign new --secret-key release.key
 kubectl create -f - <<<'{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "lost"}}'
 prints "$node" kontiki upgrade new --skip lost --timeout 600 --no-wait --dry-run
 prints 'no upgrade' kontiki upgrade --status
@@ -54,7 +54,7 @@ await_api server https://192.0.2.9:6444
 await fetch web web
 await prints "$node" kubectl get nodes --selector node-role.kubernetes.io/control-plane
 kubectl delete pod web
-kontiki leave --node
+kontiki leave --node-only
 refuses NotFound kubectl get node "$node"
 stop service
 
@@ -63,5 +63,5 @@ mkdir -p /run/systemd/system
 ln -s /bin/true /run/bin/systemctl
 kontiki install --no-start --max-pods 50
 grep -q max-pods /etc/kontiki/config.yaml
-prints "leave --server $node" kontiki uninstall --force
+prints "leave --server-name $node" kontiki uninstall --force
 test ! -e server/store

@@ -18,12 +18,12 @@ backup=$(kontiki volume list "$volume" | awk 'NR == 2 { print $1 }')
 kubectl exec db-0 -- touch /data/later
 refuses overwrite kontiki volume restore "$volume"
 prints "$second" kontiki volume move --all --dry-run
-kontiki volume move --node "$first" --to "$second"
+kontiki volume move --node "$first" --to-node "$second"
 await prints later kubectl exec db-0 -- ls /data
 prints 'not protected.*Created backup' kontiki volume backup --node "$second"
 prints data-db-0 kontiki volume restore --all --overwrite --dry-run
 prints data-db-0 kontiki volume restore --node "$second" --overwrite --dry-run
-kontiki volume restore "$volume" --backup "$backup" --to "$first" --overwrite
+kontiki volume restore "$volume" --backup "$backup" --to-node "$first" --overwrite
 await prints '^saved$' kubectl exec db-0 -- ls /data
 refuses 'no operation is running' kontiki volume cancel --all
 kubectl annotate pod db-0 'volumes.kontiki.io/pre-backup=["sh", "-c", "touch /data/blocked; sleep 1000"]'

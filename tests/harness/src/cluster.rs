@@ -268,8 +268,9 @@ pub fn kubectl(dir: &Path, home: &Path) -> anyhow::Result<Command> {
 pub fn build_hello(kontiki: &Path, dir: &Path, version: u8) -> anyhow::Result<PathBuf> {
     fs::create_dir_all(dir)?;
     let archive = dir.join(format!("hello-{version}.tar"));
-    let line =
-        format!("image build-hello --name docker.io/library/kontiki-hello:{version} --version {version}");
+    let line = format!(
+        "image build-hello --name docker.io/library/kontiki-hello:{version} --page-version {version}"
+    );
     output(Command::new(kontiki).args(line.split(' ')).arg(&archive))?;
     Ok(archive)
 }

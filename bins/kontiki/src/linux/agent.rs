@@ -32,7 +32,8 @@ pub struct Agent {
     #[arg(long)]
     address: Option<IpAddr>,
     /// URL of an API server; may be repeated. Cannot be used with --join
-    #[arg(long = "server", value_name = "URL", conflicts_with = "join")]
+    // The alias lets one systemd unit start both this binary and version 0.1, which a rollback requires.
+    #[arg(long = "api-server", alias = "server", value_name = "URL", conflicts_with = "join")]
     servers: Vec<String>,
     /// Directory with ca.crt, client.crt, client.key, server.crt and server.key. Only without --join
     #[arg(long, value_name = "DIR")]

@@ -50,8 +50,8 @@ pub enum Image {
         #[arg(long, default_value = "docker.io/library/kontiki-hello:1")]
         name: String,
         /// Version shown on the image's web page
-        #[arg(long, default_value = "1")]
-        version: String,
+        #[arg(long, value_name = "VERSION", default_value = "1")]
+        page_version: String,
         /// Path of a statically linked busybox
         #[arg(long, default_value = "/bin/busybox")]
         busybox: PathBuf,
@@ -87,13 +87,13 @@ impl Image {
                 }
                 println!("{table}");
             }
-            Self::BuildHello { file, name, version, busybox } => {
+            Self::BuildHello { file, name, page_version, busybox } => {
                 anyhow::ensure!(
                     busybox.exists(),
                     "{} is missing; on Debian, `apt-get install busybox-static` provides it",
                     busybox.display()
                 );
-                build::build(&Recipe::hello(&name, &version, &busybox), &file)
+                build::build(&Recipe::hello(&name, &page_version, &busybox), &file)
                     .with_context(|| format!("building {}", file.display()))?;
             }
         }

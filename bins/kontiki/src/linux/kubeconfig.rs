@@ -25,13 +25,13 @@ pub struct Kubeconfig {
     #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
     data_dir: Option<PathBuf>,
     /// URL of the API server [default: the cluster's join address]
-    #[arg(long = "server", value_name = "URL")]
+    #[arg(long = "api-server", value_name = "URL")]
     servers: Vec<String>,
     /// User name in the client certificate [default: kubernetes-admin]
-    #[arg(long)]
+    #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// Group of the user; may be repeated [default: system:masters for kubernetes-admin]
-    #[arg(long = "group")]
+    #[arg(long = "group", value_name = "NAME")]
     groups: Vec<String>,
     /// Read the cluster as of this point in time: an age (-10m), a timestamp (2026-11-21T03:00:00Z) or a
     /// revision
@@ -55,7 +55,7 @@ impl Kubeconfig {
         let needs_keys = self.user.is_some() || !self.groups.is_empty() || !self.servers.is_empty();
         anyhow::ensure!(
             !self.cluster.is_named() || (self.at.is_some() && !needs_keys),
-            "--kubeconfig and --context require --at, and conflict with --server, --user and --group"
+            "--kubeconfig and --context require --at, and conflict with --api-server, --user and --group"
         );
         if let Some(at) = self.at
             && (self.cluster.is_named() || !(needs_keys || self.data_dir.is_some()))
@@ -81,9 +81,9 @@ impl Kubeconfig {
         }
         let servers = if self.servers.is_empty() && !layout.exists() {
             let address = program::block_on(ClusterAdmin::new(&dir, port).join_address())?;
-            vec![address.context("specify the API server URL with --server")?]
+            vec![address.context("specify the API server URL with --api-server")?]
         } else if self.servers.is_empty() {
-            let cluster = layout.read().context("specify the API server URL with --server")?;
+            let cluster = layout.read().context("specify the API server URL with --api-server")?;
             let own = cluster.servers.iter().map(|server| server.api_url());
             cluster.shared_port.map(|_| cluster.api_url()).into_iter().chain(own).collect()
         } else {

@@ -23,11 +23,11 @@ pub struct Leave {
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// On a machine that is also a server, remove only the node
-    #[arg(long, conflicts_with_all = ["server", "data_dir"])]
-    node: bool,
+    #[arg(long, conflicts_with_all = ["server_name", "data_dir"])]
+    node_only: bool,
     /// Remove the named server instead, for example after its machine has failed
     #[arg(long, value_name = "NAME")]
-    server: Option<String>,
+    server_name: Option<String>,
     /// Port of the API server on this machine [default: 6443]
     #[arg(long)]
     port: Option<u16>,
@@ -39,10 +39,10 @@ impl Leave {
         let (server_dir, agent_dir) = (config.data_dir(Role::Server), config.data_dir(Role::Agent));
         let dir = match self.data_dir {
             Some(dir) => dir,
-            None if self.node => agent_dir,
-            None if self.server.is_some() || node::last_options(&agent_dir)?.is_none() => server_dir,
+            None if self.node_only => agent_dir,
+            None if self.server_name.is_some() || node::last_options(&agent_dir)?.is_none() => server_dir,
             None if is_of_server(&server_dir) => bail!(
-                "this machine is a node and a server: `kontiki uninstall` removes both, `kontiki leave --node` the node, and \
+                "this machine is a node and a server: `kontiki uninstall` removes both, `kontiki leave --node-only` the node, and \
                  `kontiki leave --data-dir {}` the server",
                 server_dir.display()
             ),
@@ -51,11 +51,11 @@ impl Leave {
         if dir.join("cluster.json").exists() {
             bail!("{} contains a cluster started by `up`: stop it with `kontiki down`", dir.display());
         }
-        if self.server.is_some() || is_of_server(&dir) {
-            let is_own = self.server.is_none();
+        if self.server_name.is_some() || is_of_server(&dir) {
+            let is_own = self.server_name.is_none();
             let (_, port) = config::find_server(Some(dir.clone()), self.port)?;
             let admin = ClusterAdmin::new(&dir, port);
-            let name = match &self.server {
+            let name = match &self.server_name {
                 Some(name) => program::block_on(admin.remove_member(name))?.map(|()| name.clone())?,
                 None => program::block_on(admin.leave())??,
             };

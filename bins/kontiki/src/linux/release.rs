@@ -22,7 +22,7 @@ pub enum Release {
         binary: PathBuf,
         /// Secret key file
         #[arg(long, value_name = "FILE")]
-        key_file: PathBuf,
+        secret_key: PathBuf,
     },
 }
 
@@ -30,8 +30,8 @@ impl Release {
     pub fn run(self) -> anyhow::Result<()> {
         match self {
             Self::Keygen { file } => println!("{}", signature::generate_key(&file)?),
-            Self::Sign { binary, key_file } => {
-                println!("wrote {}", signature::sign(&binary, &key_file)?.display())
+            Self::Sign { binary, secret_key } => {
+                println!("wrote {}", signature::sign(&binary, &secret_key)?.display())
             }
         }
         Ok(())

@@ -20,7 +20,7 @@ pub struct Simulate {
     #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
     data_dir: PathBuf,
     /// URL of an API server; may be repeated [default: the servers in --data-dir]
-    #[arg(long = "server", value_name = "URL")]
+    #[arg(long = "api-server", value_name = "URL")]
     servers: Vec<String>,
     /// Index of the first node; nodes are named sim-1, sim-2 and so on
     #[arg(long, value_name = "N", default_value_t = defaults().first)]
@@ -45,7 +45,7 @@ pub struct Simulate {
     #[arg(long, value_name = "N", default_value_t = defaults().memory_gib)]
     memory_gib: u32,
     /// Maximum number of pods on each node
-    #[arg(long, value_name = "N", default_value_t = defaults().pods_max)]
+    #[arg(long, value_name = "NUMBER", default_value_t = defaults().pods_max)]
     max_pods: u32,
     /// JSON configuration file, as written by `up`
     #[arg(long, value_name = "FILE", conflicts_with = "nodes")]

@@ -1,6 +1,6 @@
 //! `kontiki status`
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use host::{
     local,
     status::{self, State},
@@ -10,23 +10,17 @@ use operations::backup;
 use store_ctl::Table;
 
 use super::location::Location;
+use crate::output::Output;
 
 const NO_SPACE: &str = "out of space (NOSPACE)";
 const VOLUMES_SHOWN_MAX: usize = 20;
-
-#[derive(Clone, Copy, ValueEnum)]
-enum Output {
-    Table,
-    Json,
-}
 
 /// Show the status of servers, nodes, backups and upgrades.
 #[derive(Args)]
 pub struct Status {
     #[command(flatten)]
     location: Location,
-    /// Output format
-    #[arg(long, short, value_enum, default_value = "table")]
+    #[command(flatten)]
     output: Output,
 }
 
@@ -40,26 +34,24 @@ impl Status {
             return self.show(&program::block_on(status::of_server(&dir, port))?);
         }
         let status = program::block_on(local::status(&dir))??;
-        match self.output {
-            Output::Json => println!("{}", serde_json::to_string_pretty(&status)?),
-            Output::Table => {
-                table(&status);
-                let mut details = program::block_on(status::of_local(&dir))??;
-                details.roles.retain(|process| process.problem.is_some());
-                summary(&details);
-                println!("\nexport KUBECONFIG={}", status.kubeconfig.display());
-            }
+        if self.output.is_json() {
+            println!("{}", serde_json::to_string_pretty(&status)?);
+        } else {
+            table(&status);
+            let mut details = program::block_on(status::of_local(&dir))??;
+            details.roles.retain(|process| process.problem.is_some());
+            summary(&details);
+            println!("\nexport KUBECONFIG={}", status.kubeconfig.display());
         }
         Ok(())
     }
 
     fn show(&self, status: &status::Status) -> anyhow::Result<()> {
-        match self.output {
-            Output::Json => println!("{}", serde_json::to_string_pretty(status)?),
-            Output::Table => {
-                table_of_servers(status);
-                summary(status);
-            }
+        if self.output.is_json() {
+            println!("{}", serde_json::to_string_pretty(status)?);
+        } else {
+            table_of_servers(status);
+            summary(status);
         }
         anyhow::ensure!(status.api.is_some(), "no server is ready: run `kontiki doctor` to diagnose");
         let any = |state: State| status.servers.iter().any(|server| server.state == state);

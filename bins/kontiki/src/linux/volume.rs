@@ -52,7 +52,7 @@ struct Selection {
 struct Placement {
     /// Target node [default: chosen automatically]
     #[arg(long, value_name = "NODE")]
-    to: Option<String>,
+    to_node: Option<String>,
     /// Print the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -120,9 +120,9 @@ impl Volume {
         let run = |selection, spec| -> anyhow::Result<()> {
             program::block_on(Box::pin(operate(&location, &cluster, selection, spec)))?
         };
-        let placed = |type_, Placement { to, dry_run }| OperationSpec {
+        let placed = |type_, Placement { to_node, dry_run }| OperationSpec {
             type_,
-            node: to,
+            node: to_node,
             dry_run,
             ..Default::default()
         };

@@ -34,7 +34,7 @@ test("only the host of a member's HTTPS console address is used", () => {
   ]) {
     equal(consoleHost(claim), host, claim);
   }
-  equal(signInCommand("b", "[::1]:7443"), "kontiki console --context b --address '[::1]:7443'");
+  equal(signInCommand("b", "[::1]:7443"), "kontiki console --context b --console-address '[::1]:7443'");
 });
 
 test("a member that cannot reach the hub reports cluster health as unknown", () => {

@@ -79,7 +79,7 @@ pub struct Chaos {
     settle: Duration,
     /// Directory for junit.xml, and for the timeline.html and plan.json of a failure
     #[arg(long, value_name = "DIR", default_value = "chaos-report")]
-    output: PathBuf,
+    out: PathBuf,
     /// Run only the plan in this plan.json
     #[arg(long, value_name = "FILE")]
     replay: Option<PathBuf>,

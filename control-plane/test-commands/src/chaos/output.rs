@@ -42,9 +42,9 @@ pub(super) struct Output<'a> {
 
 impl<'a> Output<'a> {
     pub(super) fn new(options: &'a Chaos) -> Result<Self, Error> {
-        fs::create_dir_all(&options.output).map_err(|why| Error::File(options.output.clone(), why.into()))?;
+        fs::create_dir_all(&options.out).map_err(|why| Error::File(options.out.clone(), why.into()))?;
         // The results of an earlier search must not be mistaken for this one's.
-        for entry in fs::read_dir(&options.output).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(&options.out).into_iter().flatten().flatten() {
             if is_outdated(&entry.file_name().to_string_lossy(), options.replay.is_some()) {
                 _ = fs::remove_file(entry.path());
             }
@@ -196,7 +196,7 @@ impl<'a> Output<'a> {
         let is_numbered = self.options.keep_going && self.options.replay.is_none();
         let prefix = plan.filter(|_| is_numbered).map(|number| format!("{number}-")).unwrap_or_default();
         let [timeline_name, plan_name] = [TIMELINE, PLAN].map(|name| format!("{prefix}{name}"));
-        let timeline = self.options.output.join(&timeline_name);
+        let timeline = self.options.out.join(&timeline_name);
         let mut text = format!("{report}\nlog:\n{}\ntimeline: {}\n", log_tail(record), timeline.display());
         if plan.is_some() {
             if self.options.replay.is_none() {
@@ -212,7 +212,7 @@ impl<'a> Output<'a> {
         let mut words: Vec<_> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
         if self.options.replay.is_none() {
             let separator = words.len() - self.options.program.len() - 1;
-            words.insert(separator, format!("--replay={}", self.options.output.join(plan_name).display()));
+            words.insert(separator, format!("--replay={}", self.options.out.join(plan_name).display()));
         }
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./=:,".contains(c);
         let quote = |word: String| match !word.is_empty() && word.chars().all(is_plain) {
@@ -227,7 +227,7 @@ impl<'a> Output<'a> {
     }
 
     fn write(&self, name: &str, text: &str) -> Result<(), Error> {
-        let path = self.options.output.join(name);
+        let path = self.options.out.join(name);
         fs::write(&path, text).map_err(|why| Error::File(path, why.into()))
     }
 }

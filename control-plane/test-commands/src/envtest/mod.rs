@@ -62,8 +62,8 @@ pub enum Error {
 pub struct Envtest {
     /// Also run the built-in controllers and the scheduler
     #[arg(long)]
-    controllers: bool,
-    /// Number of simulated nodes, on which pods become ready but nothing runs; implies --controllers
+    with_controllers: bool,
+    /// Number of simulated nodes, on which pods become ready but nothing runs; implies --with-controllers
     #[arg(long, value_name = "N", default_value_t = 0)]
     simulated_nodes: u32,
     /// Parent of the printed directory [default: ~/.cache/kontiki/envtest]
@@ -79,7 +79,7 @@ impl Envtest {
     /// kube-apiserver.
     pub fn run(self) -> Result<(), Error> {
         let Some((binary, arguments)) = self.command.split_first() else {
-            let controllers = if self.controllers { " --controllers" } else { "" };
+            let controllers = if self.with_controllers { " --with-controllers" } else { "" };
             let options = format!("--simulated-nodes={}{controllers}", self.simulated_nodes);
             println!("{}", assets::install(self.cache_dir, &options)?.display());
             return Ok(());
@@ -107,7 +107,7 @@ impl Envtest {
         if let Some(path) = flags.take::<PathBuf>("client-ca-file")? {
             keys = keys.trusting(&String::from_utf8_lossy(&files::read(&path)?));
         }
-        let options = server_options(&mut flags, self.controllers || self.simulated_nodes > 0)?;
+        let options = server_options(&mut flags, self.with_controllers || self.simulated_nodes > 0)?;
         flags.warn_about_unused();
         let server = ControlPlane::builder().options(options).keys(keys);
         let pair = (Pem::Path(certificate), Pem::Path(key));

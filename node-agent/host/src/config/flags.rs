@@ -207,7 +207,8 @@ fn contradictions(config: &Config) -> Vec<Fault> {
 fn key(role: Role, flag: &str) -> Option<String> {
     match (role, flag) {
         (_, "help" | "version" | "clean-up") => None,
-        (Role::Agent, "data-dir" | "config" | "pki-dir" | "server") => Some(format!("agent-{flag}")),
+        (Role::Agent, "api-server") => Some("agent-server".to_owned()),
+        (Role::Agent, "data-dir" | "config" | "pki-dir") => Some(format!("agent-{flag}")),
         (Role::Server | Role::Agent, _) => Some(flag.to_owned()),
     }
 }

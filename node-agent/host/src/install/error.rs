@@ -72,7 +72,7 @@ pub enum Error {
     OtherBinary,
     #[error("this machine is a server: add --server, or run `kontiki uninstall` first")]
     IsServer,
-    #[error("this machine is a node: run `kontiki leave --node` before using --no-node")]
+    #[error("this machine is a node: run `kontiki leave --node-only` before using --no-node")]
     IsNode,
     #[error("this machine is a node in a cluster: specify one of its servers with --join")]
     NodeWithoutServer,

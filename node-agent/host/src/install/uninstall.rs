@@ -64,7 +64,7 @@ pub enum Refusal {
     MajorityLost { others: usize, reachable: usize },
     #[error(
         "only {reachable} of the {others} other servers can be reached, which is not a majority: the \
-         cluster would stop. Start the others, or remove lost servers with `kontiki leave --server \
+         cluster would stop. Start the others, or remove lost servers with `kontiki leave --server-name \
          NAME`"
     )]
     MajorityAtRisk { others: usize, reachable: usize },
@@ -198,7 +198,7 @@ fn abandonment_advice(server_dir: &Path, name: &str) -> String {
     if identity::is_from_another_machine(server_dir) {
         format!("the server {name} was not removed from the cluster: it belongs to another machine")
     } else {
-        format!("if the cluster is still in use, run on another server: kontiki leave --server {name}")
+        format!("if the cluster is still in use, run on another server: kontiki leave --server-name {name}")
     }
 }
 
@@ -380,7 +380,7 @@ mod tests {
     #[test]
     fn a_clone_does_not_advise_removing_the_original() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(abandonment_advice(dir.path(), "s1").contains("leave --server s1"));
+        assert!(abandonment_advice(dir.path(), "s1").contains("leave --server-name s1"));
         fs::write(dir.path().join("machine.json"), r#"{"isCopy": true, "isOwnerUnknown": true}"#).unwrap();
         assert!(!abandonment_advice(dir.path(), "s1").contains("leave"));
     }

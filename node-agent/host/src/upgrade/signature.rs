@@ -35,7 +35,7 @@ pub enum Error {
     NoKey,
     #[error("the pinned upgrade key is malformed: see `kontiki config check`")]
     PublicKey,
-    #[error("the signature {0} does not exist: `kontiki release sign BINARY --key-file FILE` creates it")]
+    #[error("the signature {0} does not exist: `kontiki release sign BINARY --secret-key FILE` creates it")]
     Unsigned(PathBuf),
     #[error("the binary's signature is missing or malformed")]
     Malformed(#[source] PError),

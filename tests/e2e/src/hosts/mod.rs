@@ -44,7 +44,7 @@ fn servers_join(network: &mut Network) -> anyhow::Result<()> {
     for name in ["s2", "s3"] {
         network.start(name, &format!("server --name {name} --join {VIRTUAL_IP} --token {token}"))?;
     }
-    let kubeconfig = network.run("s1", &format!("kubeconfig --server https://{VIRTUAL_IP}:6443"))?;
+    let kubeconfig = network.run("s1", &format!("kubeconfig --api-server https://{VIRTUAL_IP}:6443"))?;
     fs::write(network.path("kubeconfig"), kubeconfig)?;
     wait_for_servers(network, &["s1", "s2", "s3"])
 }

@@ -86,7 +86,8 @@ fn add_command(
         let flag = entry[6..].split([' ', '[', '=']).next().unwrap_or_default();
         let text = entry[6..].split_whitespace().skip(1).skip_while(|word| word.starts_with('<'));
         if !matches!(flag, "--help" | "--version") || entry.contains('<') {
-            let help = format!("{} {}", flag.replace("--agent-", "--"), text.collect::<Vec<_>>().join(" "));
+            let original = flag.replace("--agent-server", "--api-server").replace("--agent-", "--");
+            let help = format!("{original} {}", text.collect::<Vec<_>>().join(" "));
             flags.entry(help).or_default().push(format!("{name} {flag}"));
         }
     }

@@ -38,7 +38,7 @@ export function consoleHost(claim = ""): string | undefined {
 
 /** Returns the sign-in command for a cluster. It verifies `host` against the cluster CA before revealing a code. */
 export const signInCommand = (name: string, host: string) =>
-  `kontiki console --context ${name} --address ${host.startsWith("[") ? `'${host}'` : host}`;
+  `kontiki console --context ${name} --console-address ${host.startsWith("[") ? `'${host}'` : host}`;
 
 export const condition = (object: KubeObject, type: string): Condition | undefined =>
   conditionsOf(object).find((each) => each.type === type);

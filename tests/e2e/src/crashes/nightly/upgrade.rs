@@ -67,7 +67,7 @@ fn install(fixture: &Fixture) -> anyhow::Result<()> {
         fs::write(release, format!("#!/bin/sh\n{record}\nexec {BINARY} \"$@\"\n"))?;
     }
     let key = fixture.run("release keygen /run/release.key")?;
-    fixture.run(&format!("release sign {NEW} --key-file /run/release.key"))?;
+    fixture.run(&format!("release sign {NEW} --secret-key /run/release.key"))?;
     run(&format!("install {OLD} {INSTALLED}"))?;
     run("mkdir -m 755 /etc/kontiki /etc/kontiki/manifests")?;
     let config =

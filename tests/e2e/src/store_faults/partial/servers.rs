@@ -40,7 +40,7 @@ impl Servers {
             network.start(name, &format!("server --name {name} --join {VIRTUAL_IP} --token {token}"))?;
         }
         let kubeconfig =
-            network.run("m0", &format!("kubeconfig --server https://{VIRTUAL_IP}:{API_PORT}"))?;
+            network.run("m0", &format!("kubeconfig --api-server https://{VIRTUAL_IP}:{API_PORT}"))?;
         std::fs::write(network.path("kubeconfig"), kubeconfig)?;
         wait_for_voters(&network, 3).inspect_err(|_| network.show_logs())?;
         network.kubectl("create serviceaccount probe")?;
