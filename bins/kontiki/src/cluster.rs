@@ -7,8 +7,7 @@ use host::kubeconfig::{self, Api, Error, Kubeconfig};
 
 #[derive(Args, Clone)]
 pub struct Cluster {
-    /// Path to the kubeconfig [default, in order: $KUBECONFIG, the cluster in .kontiki, ~/.kube/config, the
-    /// installed kubeconfig]
+    /// Path to the kubeconfig [default: see `kontiki help`]
     #[arg(long, value_name = "FILE", global = true)]
     kubeconfig: Option<PathBuf>,
     /// Kubeconfig context to use [default: the current context]

@@ -8,6 +8,15 @@ const MACHINES: &str = "Servers and nodes";
 const SECURITY: &str = "Credentials and encryption";
 const OTHER: &str = "Other";
 
+/// A summary of [`host::target::candidates`].
+const ORDER: &str = "  1. --kubeconfig, --data-dir
+  2. $KUBECONFIG, $KONTIKI_DATA_DIR
+  3. As root: this machine's installation
+  4. The directory .kontiki
+  5. ~/.kube/config, /etc/kontiki/kubeconfig
+Commands without a --kubeconfig flag skip the kubeconfigs.
+";
+
 fn heading_of(command: &str) -> &'static str {
     match command {
         "up" | "down" | "envtest" | "chaos" | "status" | "image" => LOCAL,
@@ -39,6 +48,7 @@ impl Grouped for Command {
                 template += &format!("  {literal}{:width$}{literal:#}  {about}\n", command.get_name());
             }
         }
+        template += &format!("\n{header}Commands look for the cluster in this order:{header:#}\n{ORDER}");
         template += "\n`kontiki help COMMAND` describes a command and its flags.";
         self.help_template(template)
     }

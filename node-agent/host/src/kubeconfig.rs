@@ -22,10 +22,7 @@ use volume_backups::{
     resources::VolumeOperation,
 };
 
-/// The administrator's kubeconfig on a server.
-pub const KUBECONFIG: &str = "/etc/kontiki/kubeconfig";
-/// Default data directory for a `kontiki up` cluster.
-pub const LOCAL_DIR: &str = ".kontiki";
+use crate::target::{self, Target};
 
 /// Maximum size of a buffered response body, in bytes.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -81,21 +78,21 @@ pub struct Api {
     pub namespace: String,
 }
 
-/// Reads the kubeconfig at `path`. If unset, searches the environment, the local cluster, the home directory
-/// and the installed server, in that order.
+/// Reads the kubeconfig at `path` or, if that is unset, the one of the first [target](target::candidates) that
+/// has a kubeconfig.
 pub fn find(path: Option<&Path>) -> Result<Kubeconfig, Error> {
-    if let Some(path) = path {
-        return Ok(Kubeconfig::read_from(path)?);
+    for target in target::candidates(path, None) {
+        let file = match target {
+            Target::Kubeconfig(file) => return Ok(Kubeconfig::read_from(file)?),
+            Target::KubeconfigVariable => return Kubeconfig::from_env()?.ok_or(Error::NotFound),
+            Target::Directory(dir) => dir.join("kubeconfig"),
+            Target::Machine => target::KUBECONFIG.into(),
+        };
+        if file.exists() {
+            return Ok(Kubeconfig::read_from(file)?);
+        }
     }
-    if let Some(kubeconfig) = Kubeconfig::from_env()? {
-        return Ok(kubeconfig);
-    }
-    let local = std::env::var_os("KONTIKI_DATA_DIR").unwrap_or_else(|| LOCAL_DIR.into());
-    let home = std::env::var_os("HOME").map(|home| Path::new(&home).join(".kube/config"));
-    let usual = [Some(Path::new(&local).join("kubeconfig")), home, Some(KUBECONFIG.into())];
-    let found = usual.into_iter().flatten().find(|path| path.exists());
-    let path = found.ok_or(Error::NotFound)?;
-    Ok(Kubeconfig::read_from(path)?)
+    Err(Error::NotFound)
 }
 
 impl Api {

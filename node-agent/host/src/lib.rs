@@ -14,6 +14,7 @@
 //!   data_dir      which files in a data directory are Kontiki's            (`kontiki install`, `uninstall`)
 //!   volumes       local persistent volumes and their trash                 (`kontiki volume`)
 //!   addon         Prometheus in the cluster                                (`kontiki addon`)
+//!   target        the order in which commands look for their cluster       (most commands)
 //!   kubeconfig    the user's kubeconfig, and requests as that user         (`kontiki history`, `logs`)
 //!   status        current cluster health, from a server or a node          (`kontiki status`)
 //!   doctor        machine diagnostics and suggested fixes                  (`kontiki doctor`)
@@ -46,6 +47,7 @@ pub mod service;
 pub mod simulated;
 #[cfg(target_os = "linux")]
 pub mod status;
+pub mod target;
 #[cfg(target_os = "linux")]
 pub mod upgrade;
 #[cfg(target_os = "linux")]

@@ -5,14 +5,15 @@ use std::path::PathBuf;
 use clap::Args;
 use host::{config, doctor, install};
 
+use super::location::Directory;
+
 /// Diagnose this server, node or local cluster, and suggest fixes.
 ///
 /// Works while the API is down and makes no changes. The exit status is 1 if there are findings.
 #[derive(Args)]
 pub struct Doctor {
-    /// Directory of a cluster started by `up` [default: the installed machine, or .kontiki]
-    #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
-    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    directory: Directory,
     /// Also write a .tar.gz support bundle with the findings, configuration, log and network state, without
     /// secrets
     #[arg(long, value_name = "FILE")]
@@ -21,7 +22,7 @@ pub struct Doctor {
 
 impl Doctor {
     pub fn run(self) -> anyhow::Result<()> {
-        let report = if let Some(dir) = config::find_local_cluster(self.data_dir) {
+        let report = if let Some(dir) = config::find_local_cluster(self.directory.data_dir.as_deref()) {
             doctor::examine_local(&dir)?
         } else {
             install::require_root()?;

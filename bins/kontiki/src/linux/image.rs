@@ -8,6 +8,8 @@ use host::{local::images, service};
 use runtime::image::build::{self, Recipe};
 use store_ctl::Table;
 
+use super::location::Directory;
+
 /// Build, import, list and remove container images without a registry.
 #[derive(Subcommand)]
 pub enum Image {
@@ -18,15 +20,13 @@ pub enum Image {
     Import {
         /// Path to the archive, or `-` for standard input
         file: PathBuf,
-        /// Directory of a cluster started by `up` [default: the installed node, or .kontiki]
-        #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
-        data_dir: Option<PathBuf>,
+        #[command(flatten)]
+        directory: Directory,
     },
     /// List the images of every node on this machine
     List {
-        /// Directory of a cluster started by `up` [default: the installed node, or .kontiki]
-        #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
-        data_dir: Option<PathBuf>,
+        #[command(flatten)]
+        directory: Directory,
     },
     /// Remove images from every node on this machine
     ///
@@ -38,9 +38,8 @@ pub enum Image {
         /// Remove an image even if a running container uses it. The container keeps running
         #[arg(long)]
         force: bool,
-        /// Directory of a cluster started by `up` [default: the installed node, or .kontiki]
-        #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
-        data_dir: Option<PathBuf>,
+        #[command(flatten)]
+        directory: Directory,
     },
     /// Build the web server image used by the examples from a static busybox
     BuildHello {
@@ -61,8 +60,8 @@ pub enum Image {
 impl Image {
     pub fn run(self) -> anyhow::Result<()> {
         match self {
-            Self::Import { file, data_dir } => {
-                let imported = images::import(&service::claim_nodes(data_dir)?, &file);
+            Self::Import { file, directory } => {
+                let imported = images::import(&service::claim_nodes(directory.data_dir)?, &file);
                 for image in imported.with_context(|| format!("cannot import {}", file.display()))? {
                     // Pods report the first digest in their status.
                     let reference = image.digests.first().unwrap_or(&image.id);
@@ -72,16 +71,16 @@ impl Image {
                     }
                 }
             }
-            Self::Rm { names, force, data_dir } => {
-                let nodes = service::find_nodes(data_dir)?;
+            Self::Rm { names, force, directory } => {
+                let nodes = service::find_nodes(directory.data_dir)?;
                 for name in names {
                     images::remove(&nodes, &name, force)?;
                     println!("removed {name}");
                 }
             }
-            Self::List { data_dir } => {
+            Self::List { directory } => {
                 let mut table = Table::new(&["NODE", "ID", "SIZE", "IMAGE"]);
-                for (node, image) in images::list(&service::find_nodes(data_dir)?)? {
+                for (node, image) in images::list(&service::find_nodes(directory.data_dir)?)? {
                     let id = format!("{:.12}", image.id.trim_start_matches("sha256:"));
                     table.row(&[&node, &id, &image.size, &Vec::from_iter(image.tags).join(", ")]);
                 }

@@ -13,6 +13,7 @@ use operations::{
 };
 use registry::past::PointInTime;
 
+use super::location::Directory;
 use crate::cluster::Cluster;
 
 /// Print a kubeconfig for a user, or write a node's certificates.
@@ -21,9 +22,8 @@ use crate::cluster::Cluster;
 /// version of your current context, unless you specify a directory, server, user or group.
 #[derive(Args)]
 pub struct Kubeconfig {
-    /// Directory of a server or of a cluster started by `up` [default: the installed server, or .kontiki]
-    #[arg(long, value_name = "DIR", env = "KONTIKI_DATA_DIR")]
-    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    directory: Directory,
     /// URL of the API server [default: the cluster's join address]
     #[arg(long = "api-server", value_name = "URL")]
     servers: Vec<String>,
@@ -58,12 +58,12 @@ impl Kubeconfig {
             "--kubeconfig and --context require --at, and conflict with --api-server, --user and --group"
         );
         if let Some(at) = self.at
-            && (self.cluster.is_named() || !(needs_keys || self.data_dir.is_some()))
+            && (self.cluster.is_named() || !(needs_keys || self.directory.data_dir.is_some()))
         {
             println!("{:#}", kubeconfig::at_point_in_time(&self.cluster.load_selected_context()?, at)?);
             return Ok(());
         }
-        let (dir, port) = config::find_server(self.data_dir, None)?;
+        let (dir, port) = config::find_server(self.directory.data_dir.as_deref(), None)?;
         let (layout, keys) = (Layout::new(&dir), LocalServer::pki_dir(&dir));
         anyhow::ensure!(
             keys.join("ca.crt").exists(),

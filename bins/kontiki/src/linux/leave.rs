@@ -53,7 +53,7 @@ impl Leave {
         }
         if self.server_name.is_some() || is_of_server(&dir) {
             let is_own = self.server_name.is_none();
-            let (_, port) = config::find_server(Some(dir.clone()), self.port)?;
+            let (_, port) = config::find_server(Some(&dir), self.port)?;
             let admin = ClusterAdmin::new(&dir, port);
             let name = match &self.server_name {
                 Some(name) => program::block_on(admin.remove_member(name))?.map(|()| name.clone())?,

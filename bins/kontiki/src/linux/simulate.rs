@@ -17,6 +17,7 @@ pub struct Simulate {
     #[arg(long, value_name = "N", required_unless_present = "config")]
     nodes: Option<u32>,
     /// Directory of a server or of a cluster started by `up`
+    // An installed cluster must be named, because simulated pods can become endpoints of its Services.
     #[arg(long, value_name = "DIR", default_value = ".kontiki", env = "KONTIKI_DATA_DIR")]
     data_dir: PathBuf,
     /// URL of an API server; may be repeated [default: the servers in --data-dir]

@@ -6,6 +6,7 @@ use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand};
 use host::{
     service,
+    target::{self, Target},
     volumes::{self, State},
 };
 use kontiki::program;
@@ -22,8 +23,8 @@ use crate::cluster::Cluster;
 
 /// List, back up, restore and move local volumes, and recover deleted ones.
 ///
-/// Run `list --local`, `recover` and `purge` on the volume's node. The other commands use the server on this
-/// machine, unless there is none, or --kubeconfig, --context or KUBECONFIG is set.
+/// Run `list --local`, `recover` and `purge` on the volume's node. The other commands run on a server, or
+/// anywhere with an administrator's kubeconfig.
 #[derive(Args)]
 pub struct Volume {
     #[command(flatten)]
@@ -116,7 +117,7 @@ enum Action {
 impl Volume {
     pub fn run(self) -> anyhow::Result<()> {
         let Self { location, cluster, action } = self;
-        let nodes = || service::find_nodes(location.data_dir.clone());
+        let nodes = || service::find_nodes(location.data_dir().map(Into::into));
         let run = |selection, spec| -> anyhow::Result<()> {
             program::block_on(Box::pin(operate(&location, &cluster, selection, spec)))?
         };
@@ -172,11 +173,14 @@ impl Volume {
     }
 }
 
-/// Connects to the cluster that the flags select, or else the environment, or else this machine.
+/// Connects to the first [target](target::candidates), with the server's keys if it has a usable server.
 async fn connect(location: &Location, cluster: &Cluster) -> anyhow::Result<Volumes> {
-    let has_kubeconfig = std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty());
-    let has_server = location.find().is_ok_and(|(dir, _)| dir.exists());
-    if cluster.is_named() || !location.is_named() && (has_kubeconfig || !has_server) {
+    let has_server = match target::candidates(None, location.data_dir()).first() {
+        Some(Target::Directory(_)) => true,
+        Some(Target::Machine) => location.find().is_ok_and(|(dir, _)| dir.exists()),
+        Some(Target::Kubeconfig(_) | Target::KubeconfigVariable) | None => false,
+    };
+    if cluster.is_named() || !has_server && location.port.is_none() {
         return Ok(Volumes::new(cluster.connect().await?));
     }
     let (data_dir, port) = location.find()?;

@@ -14,20 +14,18 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub use crate::kubeconfig::{KUBECONFIG, LOCAL_DIR};
 pub use flags::{Fault, Flags, Key, KeyError};
 pub use scope::Scope;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::target;
+pub use crate::target::{FILE, KUBECONFIG, LOCAL_DIR, SERVER_DIR};
+
 /// The configuration directory.
 pub const DIR: &str = "/etc/kontiki";
-/// The main configuration file. Only root can read it, because it may contain a token.
-pub const FILE: &str = "/etc/kontiki/config.yaml";
 /// The directory of drop-in files, which are read after the main file in lexical order.
 pub const ADDITIONS: &str = "/etc/kontiki/config.yaml.d";
-/// Default data directory of a server.
-pub const SERVER_DIR: &str = "/var/lib/kontiki";
 /// Default data directory of an agent.
 pub const AGENT_DIR: &str = "/var/lib/kontiki-agent";
 /// The UID and GID of an installed server. It is the next number after the IDs of the ingress proxy and
@@ -242,26 +240,17 @@ impl Config {
     }
 }
 
-/// Returns whether a command without `--data-dir` targets the cluster that `kontiki up` started in the
-/// working directory. When run as root, an installed server or node takes precedence, because the local
-/// cluster's directory may be left over from a trial or belong to another user.
-pub fn targets_local_cluster() -> bool {
-    Path::new(LOCAL_DIR).exists() && fs::File::open(FILE).is_err()
-}
-
 /// Returns the directory of the local (`up`) cluster that a command targets, or `None` if it targets this
 /// machine's installation.
-pub fn find_local_cluster(data_dir: Option<PathBuf>) -> Option<PathBuf> {
+pub fn find_local_cluster(data_dir: Option<&Path>) -> Option<PathBuf> {
     let installed = Config::installed().ok().flatten().map(|config| config.data_dir(Role::Server));
-    data_dir
-        .or_else(|| targets_local_cluster().then(|| LOCAL_DIR.into()))
-        .filter(|dir| Some(dir) != installed.as_ref())
+    target::directory(data_dir).filter(|dir| Some(dir) != installed.as_ref())
 }
 
 /// Returns the data directory and API port for a command that connects to a server on this machine. Unset
-/// arguments default to the values of the installed server or the [local cluster](targets_local_cluster).
-pub fn find_server(data_dir: Option<PathBuf>, port: Option<u16>) -> Result<(PathBuf, Option<u16>), Error> {
-    let Some(dir) = data_dir.or_else(|| targets_local_cluster().then(|| LOCAL_DIR.into())) else {
+/// arguments default to the values of the [target](target::directory).
+pub fn find_server(data_dir: Option<&Path>, port: Option<u16>) -> Result<(PathBuf, Option<u16>), Error> {
+    let Some(dir) = target::directory(data_dir) else {
         return match Config::installed()? {
             Some(config) if config.has(Role::Server) => {
                 Ok((config.data_dir(Role::Server), port.or(Some(config.api_port()))))

@@ -119,9 +119,9 @@ pub async fn run(
     Ok(())
 }
 
-/// Returns the nodes of the local cluster in `data_dir`. Defaults to the installed node, falling back to the
-/// local cluster in the working directory.
+/// Returns the nodes of the [target](crate::target::directory): a local cluster, or the installed node.
 pub fn find_nodes(data_dir: Option<PathBuf>) -> Result<Nodes, config::Error> {
+    let data_dir = crate::target::directory(data_dir.as_deref());
     match installed_node(data_dir.as_deref())? {
         Some(config) => Ok(Nodes::of_agent(config.name(), config.data_dir(Role::Agent))),
         None => Ok(Nodes::of_cluster(&data_dir.unwrap_or_else(|| config::LOCAL_DIR.into()))?),
@@ -138,7 +138,7 @@ pub fn claim_nodes(data_dir: Option<PathBuf>) -> Result<Nodes, config::Error> {
 }
 
 fn installed_node(data_dir: Option<&std::path::Path>) -> Result<Option<Config>, config::Error> {
-    if data_dir.is_some() || config::targets_local_cluster() {
+    if crate::target::directory(data_dir).is_some() {
         return Ok(None);
     }
     match Config::installed()? {

@@ -12,14 +12,14 @@ use operations::{files::failed, pki::Pki};
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::{Error, STORE_ADDRESS};
-use crate::config::{Config, Role};
+use crate::config::{self, Config, Role};
 
 /// The flags that explicitly select a store or credentials. Each has a corresponding environment variable.
 const OWN_CHOICE: [&str; 5] = ["endpoints", "discovery-srv", "cacert", "cert", "key"];
 
 /// Re-executes this command with the installed server's address and a new client certificate in the
 /// `ETCDCTL_*` variables. Returns without doing so if no server is installed, the user is not root, or the
-/// command selects a store explicitly.
+/// command selects another store or cluster.
 pub fn use_installed_store() -> Result<(), Error> {
     let is_given = |flag: &&str| {
         let variable = format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"));
@@ -27,7 +27,7 @@ pub fn use_installed_store() -> Result<(), Error> {
         std::env::var_os(variable).is_some_and(|value| !value.is_empty())
             || std::env::args_os().any(|word| word.to_string_lossy().split('=').next() == Some(flag.as_str()))
     };
-    if OWN_CHOICE.iter().any(is_given) {
+    if OWN_CHOICE.iter().any(is_given) || config::find_local_cluster(None).is_some() {
         return Ok(());
     }
     let Ok(Some(config)) = Config::installed() else { return Ok(()) };
