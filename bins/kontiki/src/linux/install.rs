@@ -9,7 +9,14 @@ use host::{
 };
 use kontiki::program;
 
-use super::settings::Settings;
+use super::settings::{Settings, ShortHelp as _};
+
+/// The flags that `install --help` shows.
+#[rustfmt::skip]
+const COMMON_FLAGS: [&str; 12] = [
+    "join", "token", "server", "no-node", "name", "virtual-ip", "tls-san", "cluster-cidr", "service-cidr",
+    "disable", "backup-location", "upgrade-key",
+];
 
 /// Install Kontiki as a systemd service, and create or join a cluster.
 ///
@@ -20,6 +27,7 @@ use super::settings::Settings;
 ///
 /// A joining machine inherits the cluster-wide settings. To change them later, use `kontiki config set`.
 #[derive(Args)]
+#[command(with_short_help(&COMMON_FLAGS))]
 pub struct Install {
     /// Write the configuration and the systemd unit without starting the service
     #[arg(long)]

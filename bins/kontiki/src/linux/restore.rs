@@ -10,13 +10,24 @@ use host::{
 };
 use kontiki::program;
 
-use super::{backup::KeyFlag, settings::Settings};
+use super::{
+    backup::KeyFlag,
+    settings::{Settings, ShortHelp as _},
+};
+
+/// The flags that `restore --help` shows.
+#[rustfmt::skip]
+const COMMON_FLAGS: [&str; 12] = [
+    "key-file", "from-survivor", "force", "allow-path", "no-start", "name", "advertise", "data-dir",
+    "backup-location", "backup-s3-endpoint", "backup-s3-region", "backup-s3-credentials-file",
+];
 
 /// Restore a cluster from a backup on an empty machine, or from a surviving server after quorum loss.
 ///
 /// The machine is installed as the cluster's only server, with the backup's configuration and the specified
 /// flags. Nodes reconnect with their containers still running, and additional servers join as usual.
 #[derive(Args)]
+#[command(with_short_help(&COMMON_FLAGS))]
 pub struct Restore {
     /// A backup file or s3:// URL; or a directory or s3://BUCKET/PREFIX to restore its newest backup
     #[arg(required_unless_present = "from_survivor")]

@@ -103,6 +103,28 @@ impl Key {
     }
 }
 
+/// Shortens the help of a command with [`Settings`]. This is a trait so that `#[command(...)]` can call it after
+/// the flags have been added.
+pub trait ShortHelp {
+    /// Makes `--help` show only the `common` flags. `kontiki help COMMAND` still shows all.
+    fn with_short_help(self, common: &[&str]) -> Self;
+}
+
+impl ShortHelp for Command {
+    fn with_short_help(self, common: &[&str]) -> Self {
+        let pointer = format!("These are the common flags. `kontiki help {}` lists all.", self.get_name());
+        let help = Arg::new("help").short('h').long("help").action(ArgAction::HelpShort);
+        self.mut_args(|flag| {
+            let is_rare = flag.get_long().is_some_and(|name| !common.contains(&name));
+            flag.hide_short_help(is_rare)
+        })
+        .disable_help_flag(true)
+        .arg(help.help("Print the common flags"))
+        .after_help(pointer)
+        .after_long_help("")
+    }
+}
+
 impl Args for Settings {
     fn augment_args(command: Command) -> Command {
         command.args(LazyLock::force(&KEYS).iter().map(Key::flag))
