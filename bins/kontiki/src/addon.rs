@@ -1,6 +1,6 @@
 //! `kontiki addon`
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 use host::{
@@ -10,7 +10,7 @@ use host::{
 use kontiki::program;
 use store_ctl::Table;
 
-use crate::cluster::Cluster;
+use crate::{cluster::Cluster, duration};
 
 /// Install or remove an add-on, such as Prometheus
 #[derive(Args)]
@@ -53,9 +53,9 @@ struct Enable {
     /// Additional rules: a Prometheus rule file or one PrometheusRule; may be repeated
     #[arg(long, value_name = "FILE")]
     rules: Vec<PathBuf>,
-    /// Scrape and rule evaluation interval, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=120))]
-    interval: u32,
+    /// Scrape and rule evaluation interval
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = duration::between(1, 120))]
+    interval: Duration,
     /// Volume size in GiB, applied at creation; retention is 15 days or 80% of the volume, whichever is
     /// reached first
     #[arg(long, value_name = "GIB", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=65536))]
@@ -82,6 +82,7 @@ impl Action {
                 storage,
                 alertmanager,
             }) => {
+                let interval = interval.as_secs().try_into()?;
                 Prometheus { image, rules, interval, storage, alertmanager }.enable(api).await?;
                 println!(
                     "Prometheus is enabled. Check its readiness with `kontiki addon list`. To open its \

@@ -13,6 +13,7 @@ mod output;
 mod addon;
 mod cluster;
 mod console;
+mod duration;
 mod help;
 mod history;
 #[cfg(target_os = "linux")]

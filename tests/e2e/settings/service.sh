@@ -37,7 +37,7 @@ cat "$KONTIKI" - <<<new >new
 chmod +x new
 kontiki release sign new --secret-key release.key
 kubectl create -f - <<<'{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "lost"}}'
-prints "$node" kontiki upgrade new --skip lost --timeout 600 --no-wait --dry-run
+prints "$node" kontiki upgrade new --skip lost --timeout 10m --no-wait --dry-run
 prints 'no upgrade' kontiki upgrade --status
 
 # As if the node had joined before its machine became a server.

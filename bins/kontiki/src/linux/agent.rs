@@ -1,6 +1,6 @@
 //! `kontiki agent`
 
-use std::{net::IpAddr, path::PathBuf};
+use std::{net::IpAddr, path::PathBuf, time::Duration};
 
 use anyhow::Context;
 use clap::Args;
@@ -79,8 +79,8 @@ pub struct Agent {
     #[arg(long, value_name = "SIZE")]
     retained_logs_size: Option<String>,
     /// Maximum age of retained logs [default: 7d]
-    #[arg(long, value_name = "DURATION")]
-    retained_logs_age: Option<String>,
+    #[arg(long, value_name = "DURATION", value_parser = go_duration::parse)]
+    retained_logs_age: Option<Duration>,
     /// Forward all pod logs to this OTLP/HTTP receiver
     #[arg(long, value_name = "URL")]
     logs_otlp_url: Option<String>,
@@ -191,7 +191,8 @@ impl Agent {
         options.pod_pids_limit = self.pod_max_pids.or(options.pod_pids_limit);
         options.pods_max = self.max_pods.unwrap_or(options.pods_max);
         options.retained_logs_size = self.retained_logs_size.or(options.retained_logs_size);
-        options.retained_logs_age = self.retained_logs_age.or(options.retained_logs_age);
+        options.retained_logs_age =
+            self.retained_logs_age.map(go_duration::format).or(options.retained_logs_age);
         options.logs_otlp_url = self.logs_otlp_url.or(options.logs_otlp_url);
         options.logs_otlp_headers = self.logs_otlp_headers.or(options.logs_otlp_headers);
         options.logs_elasticsearch_url = self.logs_elasticsearch_url.or(options.logs_elasticsearch_url);

@@ -1,15 +1,15 @@
 //! `kontiki clusterset`
 
-use anyhow::Context as _;
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
-use jiff::SignedDuration;
 use kontiki::program;
 use multicluster::admin;
 use operations::join::{Invitation, clusterset::Administrator};
 use store_ctl::Table;
 
 use super::location::Location;
-use crate::logs::escape_for_terminal;
+use crate::{duration, logs::escape_for_terminal};
 
 /// Lifetime of the join token that `kontiki clusterset init` prints.
 const TOKEN_TTL: &str = "1h";
@@ -37,8 +37,8 @@ enum Command {
     /// On the hub: create and print a join token for one cluster
     Token {
         /// Time to live, such as 30m or 48h
-        #[arg(long, value_name = "DURATION", default_value = TOKEN_TTL, value_parser = parse_ttl)]
-        ttl: SignedDuration,
+        #[arg(long, value_name = "DURATION", default_value = TOKEN_TTL, value_parser = duration::between(1, u32::MAX))]
+        ttl: Duration,
         /// Let this existing member join again, to replace an expired or stolen credential
         #[arg(long, value_name = "NAME")]
         member: Option<String>,
@@ -67,13 +67,6 @@ enum Command {
     Status,
 }
 
-fn parse_ttl(text: &str) -> anyhow::Result<SignedDuration> {
-    go_duration::parse_nanos(text)
-        .map(SignedDuration::from_nanos)
-        .filter(SignedDuration::is_positive)
-        .context("expected a duration such as 30m or 48h")
-}
-
 impl Clusterset {
     pub fn run(self) -> anyhow::Result<()> {
         let (dir, port) = self.location.find()?;
@@ -95,7 +88,7 @@ impl Command {
                 );
                 println!("kontiki clusterset join {address} --token {token} --name NAME");
             }
-            Self::Token { ttl, member } => println!("{}", cluster.token_for(member, ttl).await?),
+            Self::Token { ttl, member } => println!("{}", cluster.token_for(member, ttl.try_into()?).await?),
             Self::Join { hub, token, name } => {
                 cluster.join(&name, &Invitation { address: hub, token: token.parse()? }).await?;
                 println!("this cluster has joined as {name}");

@@ -3,6 +3,7 @@
 use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
+    time::Duration,
 };
 
 use anyhow::Context;
@@ -93,8 +94,8 @@ pub struct Server {
     #[arg(long, value_name = "LOCATION")]
     prometheus: Option<String>,
     /// How long the store retains every revision, subject to --history-size-mb [default: 10m]
-    #[arg(long, value_name = "DURATION")]
-    history_window: Option<String>,
+    #[arg(long, value_name = "DURATION", value_parser = go_duration::parse)]
+    history_window: Option<Duration>,
     /// Retention of old values per resource, such as 7d,pods=1h,secrets=0
     /// [default: 3d, and 4h for pods, Leases, Events and endpoints]
     #[arg(long, value_name = "RULES", value_delimiter = ',')]
@@ -105,8 +106,8 @@ pub struct Server {
     history_size_mb: Option<u64>,
     /// After a manual upgrade: how long servers can roll back to the old binary and keep serving its
     /// Kubernetes version [default: 24h]
-    #[arg(long, value_name = "DURATION")]
-    upgrade_delay: Option<String>,
+    #[arg(long, value_name = "DURATION", value_parser = go_duration::parse)]
+    upgrade_delay: Option<Duration>,
     /// Proxy for HTTPS requests to OpenID Connect issuers and S3
     #[arg(long, value_name = "URL")]
     https_proxy: Option<String>,
@@ -337,10 +338,10 @@ impl Server {
         options.tls_san.extend(self.tls_san);
         options.disable.extend(self.disable);
         options.enabled_admission_plugins.extend(self.enable_admission_plugins);
-        options.history_window = self.history_window.or(options.history_window);
+        options.history_window = self.history_window.map(go_duration::format).or(options.history_window);
         options.history_retention.extend(self.history_retention);
         options.history_size_mb = self.history_size_mb.or(options.history_size_mb);
-        options.upgrade_delay = self.upgrade_delay.or(options.upgrade_delay);
+        options.upgrade_delay = self.upgrade_delay.map(go_duration::format).or(options.upgrade_delay);
         options.prometheus = self.prometheus.or(options.prometheus);
         options.https_proxy = self.https_proxy.or(options.https_proxy);
         options.no_proxy.extend(self.no_proxy);

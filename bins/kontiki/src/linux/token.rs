@@ -1,6 +1,7 @@
 //! `kontiki token`
 
-use anyhow::Context as _;
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use host::{config::Config, upgrade::signature::UpgradeKey};
 use kontiki::program;
@@ -31,8 +32,8 @@ enum Command {
         #[arg(long)]
         server: bool,
         /// Time to live, such as 30m or 48h; 0 never expires [default: 24h, for servers 1h]
-        #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
-        ttl: Option<SignedDuration>,
+        #[arg(long, value_name = "DURATION", value_parser = go_duration::parse)]
+        ttl: Option<Duration>,
         /// Description of the token, shown by `list`
         #[arg(long, default_value = "")]
         description: String,
@@ -49,11 +50,6 @@ enum Command {
     },
 }
 
-fn parse_ttl(text: &str) -> anyhow::Result<SignedDuration> {
-    let ttl = go_duration::parse_nanos(text).map(SignedDuration::from_nanos);
-    ttl.filter(|ttl| !ttl.is_negative()).context("expected a duration such as 30m or 48h, or 0")
-}
-
 impl Token {
     pub fn run(self) -> anyhow::Result<()> {
         let (dir, port) = self.location.find()?;
@@ -61,6 +57,7 @@ impl Token {
         match self.command {
             Command::Create { server, ttl, description, print_join_command } => {
                 let (role, hours) = if server { (Role::Server, 1) } else { (Role::Node, 24) };
+                let ttl = ttl.map(SignedDuration::try_from).transpose()?;
                 let lifetime =
                     Some(ttl.unwrap_or(SignedDuration::from_hours(hours))).filter(|ttl| !ttl.is_zero());
                 // The data directory contains a copy of `config.yaml` only if the server was set up by

@@ -2,7 +2,7 @@
 
 use std::{
     path::{Path, PathBuf},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use host::local;
@@ -35,12 +35,12 @@ pub struct Persistent {
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "ephemeral")]
     disable: Vec<Component>,
     /// How long the store retains every revision, as for `kontiki server` [default: 10m]
-    #[arg(long, value_name = "DURATION", conflicts_with = "ephemeral")]
-    history_window: Option<String>,
+    #[arg(long, value_name = "DURATION", conflicts_with = "ephemeral", value_parser = go_duration::parse)]
+    history_window: Option<Duration>,
     /// With data from an older binary: how long a rollback to that binary remains possible, as for
     /// `kontiki server` [default: 24h]
-    #[arg(long, value_name = "DURATION", conflicts_with = "ephemeral")]
-    upgrade_delay: Option<String>,
+    #[arg(long, value_name = "DURATION", conflicts_with = "ephemeral", value_parser = go_duration::parse)]
+    upgrade_delay: Option<Duration>,
 }
 
 pub fn run(up: Up) -> anyhow::Result<()> {
@@ -61,8 +61,8 @@ pub fn run(up: Up) -> anyhow::Result<()> {
         images: up.persistent.images,
         private_registry: up.persistent.private_registry,
         disable: up.persistent.disable,
-        history_window: up.persistent.history_window,
-        upgrade_delay: up.persistent.upgrade_delay,
+        history_window: up.persistent.history_window.map(go_duration::format),
+        upgrade_delay: up.persistent.upgrade_delay.map(go_duration::format),
         program: std::env::current_exe()?,
     };
     let started = program::block_on(local::up(request, &report_progress))??;

@@ -1,6 +1,6 @@
 //! `kontiki upgrade`
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use anyhow::bail;
 use clap::{ArgGroup, Args};
@@ -10,6 +10,7 @@ use operations::upgrade::{Administrator, Goal, Phase, Progress, Proposal, Spec};
 use store_ctl::Table;
 
 use super::location::Location;
+use crate::duration;
 
 /// Upgrade the whole cluster to a new binary, with rollback support.
 ///
@@ -39,8 +40,8 @@ pub struct Upgrade {
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     skip: Vec<String>,
     /// Timeout for the new binary to become healthy on each machine
-    #[arg(long, value_name = "SECONDS", default_value_t = 120, value_parser = clap::value_parser!(u64).range(10..=3600))]
-    timeout: u64,
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration::between(10, 3600))]
+    timeout: Duration,
     /// Return immediately instead of following the progress
     #[arg(long)]
     no_wait: bool,
@@ -59,7 +60,7 @@ impl Upgrade {
                 return Ok(());
             } else if let Some(file) = file {
                 let proposal = cluster.propose(own_architecture(), &skip).await?;
-                let binary = Candidate::check(&file, timeout).await?;
+                let binary = Candidate::check(&file, timeout.as_secs()).await?;
                 print_plan(&proposal, &binary.spec);
                 if dry_run {
                     return Ok(());
