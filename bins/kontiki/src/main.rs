@@ -20,6 +20,8 @@ mod history;
 mod linux;
 mod logs;
 mod store;
+#[cfg(test)]
+mod tests;
 mod up;
 
 #[cfg(all(feature = "jemalloc", target_os = "linux"))]
