@@ -349,7 +349,7 @@ impl Options {
     /// Returns the configured history window in seconds, if any.
     pub(crate) fn history_window_s(&self) -> Result<Option<u64>, Error> {
         let Some(text) = &self.history_window else { return Ok(None) };
-        let seconds = past::parse_duration(text).map(|window| window.as_secs());
+        let seconds = go_duration::parse_with_days(text).ok().map(|window| window.as_secs());
         let wrong = || Error::Options(format!("--history-window: {text:?} is not a duration of 1m or more"));
         seconds.filter(|seconds| *seconds >= HISTORY_WINDOW_S_MIN).map(Some).ok_or_else(wrong)
     }
@@ -357,8 +357,8 @@ impl Options {
     /// Returns [`upgrade_delay`](Self::upgrade_delay) in seconds, if it is set.
     pub(crate) fn upgrade_delay_s(&self) -> Result<Option<u64>, Error> {
         let Some(text) = &self.upgrade_delay else { return Ok(None) };
-        let wrong = || Error::Options(format!("--upgrade-delay: {text:?} is not a duration"));
-        past::parse_duration(text).map(|delay| Some(delay.as_secs())).ok_or_else(wrong)
+        let wrong = |why| Error::Options(format!("--upgrade-delay: {why}"));
+        go_duration::parse_with_days(text).map(|delay| Some(delay.as_secs())).map_err(wrong)
     }
 
     /// The proxy for services outside the cluster.

@@ -80,12 +80,12 @@ fn durations_have_one_syntax() {
         let is_duration = flag.get_value_parser().type_id() == std::any::TypeId::of::<Duration>();
         let looks_like_duration = name.rsplit('-').next().is_some_and(|word| words.contains(&word))
             || units.contains(&value_name(&flag).as_str());
-        let is_consistent = is_duration && accepts(&flag, "1m30s") && !accepts(&flag, "90");
+        let is_consistent = is_duration && accepts(&flag, "0d1m30s") && !accepts(&flag, "90");
         if (is_duration || looks_like_duration) && !is_consistent && !NUMERIC_DURATIONS.contains(&&*name) {
             faults.push(name);
         }
     }
-    assert!(faults.is_empty(), "parse these flags with go_duration::parse: {faults:#?}");
+    assert!(faults.is_empty(), "parse these flags with go_duration::parse_with_days: {faults:#?}");
 }
 
 /// Compares the kind of value, which differs for most changes of meaning. The store's flags are etcd's.

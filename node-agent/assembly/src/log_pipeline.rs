@@ -124,9 +124,10 @@ pub(crate) fn settings(options: &Options) -> Result<(Budget, Vec<Destination>), 
     let bytes = size.and_then(|size| u64::try_from(size.units()).ok());
     let bytes =
         bytes.ok_or_else(|| Error::options("the size of retained logs must be a quantity, such as 2Gi"))?;
-    let nanos = go_duration::parse_openapi(options.retained_logs_age.as_deref().unwrap_or(AGE_DEFAULT));
-    let nanos = nanos.and_then(|nanos| u64::try_from(nanos).ok()).filter(|nanos| *nanos > 0);
-    let nanos = nanos
+    let age = go_duration::parse_with_days(options.retained_logs_age.as_deref().unwrap_or(AGE_DEFAULT));
+    let age = age
+        .ok()
+        .filter(|age| !age.is_zero())
         .ok_or_else(|| Error::options("the age of retained logs must be a duration, such as 36h or 7d"))?;
     let mut destinations = Vec::new();
     for (protocol, url, headers) in [
@@ -145,5 +146,5 @@ pub(crate) fn settings(options: &Options) -> Result<(Budget, Vec<Destination>), 
             "log forwarding reads from retained logs, whose size must not be 0".to_owned(),
         ));
     }
-    Ok((Budget { bytes, age: std::time::Duration::from_nanos(nanos) }, destinations))
+    Ok((Budget { bytes, age }, destinations))
 }

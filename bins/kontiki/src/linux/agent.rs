@@ -79,7 +79,7 @@ pub struct Agent {
     #[arg(long, value_name = "SIZE")]
     retained_logs_size: Option<String>,
     /// Maximum age of retained logs [default: 7d]
-    #[arg(long, value_name = "DURATION", value_parser = go_duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = go_duration::parse_with_days)]
     retained_logs_age: Option<Duration>,
     /// Forward all pod logs to this OTLP/HTTP receiver
     #[arg(long, value_name = "URL")]

@@ -59,7 +59,7 @@ pub struct Schedule {
     #[arg(long, value_name = "LOCATION")]
     backup_location: Option<String>,
     /// Interval between scheduled backups; 0 disables them, but not `kontiki backup now` [default: 6h]
-    #[arg(long, value_name = "DURATION", value_parser = go_duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = go_duration::parse_with_days)]
     backup_interval: Option<Duration>,
     /// Number of backups that each server keeps [default: 8]
     #[arg(long, value_name = "NUMBER")]

@@ -94,7 +94,7 @@ pub struct Server {
     #[arg(long, value_name = "LOCATION")]
     prometheus: Option<String>,
     /// How long the store retains every revision, subject to --history-size-mb [default: 10m]
-    #[arg(long, value_name = "DURATION", value_parser = go_duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = go_duration::parse_with_days)]
     history_window: Option<Duration>,
     /// Retention of old values per resource, such as 7d,pods=1h,secrets=0
     /// [default: 3d, and 4h for pods, Leases, Events and endpoints]
@@ -106,7 +106,7 @@ pub struct Server {
     history_size_mb: Option<u64>,
     /// After a manual upgrade: how long servers can roll back to the old binary and keep serving its
     /// Kubernetes version [default: 24h]
-    #[arg(long, value_name = "DURATION", value_parser = go_duration::parse)]
+    #[arg(long, value_name = "DURATION", value_parser = go_duration::parse_with_days)]
     upgrade_delay: Option<Duration>,
     /// Proxy for HTTPS requests to OpenID Connect issuers and S3
     #[arg(long, value_name = "URL")]

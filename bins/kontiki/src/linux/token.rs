@@ -32,7 +32,7 @@ enum Command {
         #[arg(long)]
         server: bool,
         /// Time to live, such as 30m or 48h; 0 never expires [default: 24h, for servers 1h]
-        #[arg(long, value_name = "DURATION", value_parser = go_duration::parse)]
+        #[arg(long, value_name = "DURATION", value_parser = go_duration::parse_with_days)]
         ttl: Option<Duration>,
         /// Description of the token, shown by `list`
         #[arg(long, default_value = "")]

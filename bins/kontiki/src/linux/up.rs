@@ -35,11 +35,11 @@ pub struct Persistent {
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "ephemeral")]
     disable: Vec<Component>,
     /// How long the store retains every revision, as for `kontiki server` [default: 10m]
-    #[arg(long, value_name = "DURATION", conflicts_with = "ephemeral", value_parser = go_duration::parse)]
+    #[arg(long, value_name = "DURATION", conflicts_with = "ephemeral", value_parser = go_duration::parse_with_days)]
     history_window: Option<Duration>,
     /// With data from an older binary: how long a rollback to that binary remains possible, as for
     /// `kontiki server` [default: 24h]
-    #[arg(long, value_name = "DURATION", conflicts_with = "ephemeral", value_parser = go_duration::parse)]
+    #[arg(long, value_name = "DURATION", conflicts_with = "ephemeral", value_parser = go_duration::parse_with_days)]
     upgrade_delay: Option<Duration>,
 }
 

@@ -20,7 +20,7 @@ use apiserver::endpoint::{Access, Action, Call, Query, Service, ServiceResponse}
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 
 use self::{nodes::Agents, session::Session};
 
@@ -123,8 +123,7 @@ fn parse_time(text: &str, now: Timestamp) -> Option<Timestamp> {
     if text.contains(':') {
         return text.parse().ok();
     }
-    let nanos = go_duration::parse_openapi(text.trim_start_matches('-')).filter(|nanos| *nanos >= 0)?;
-    now.checked_sub(SignedDuration::from_nanos(nanos)).ok()
+    now.checked_sub(go_duration::parse_with_days(text.trim_start_matches('-')).ok()?).ok()
 }
 
 fn encode(items: &[Item]) -> Result<Bytes, Status> {
@@ -151,6 +150,7 @@ mod tests {
         for refused in [
             "namespace=a_b",
             "since=yesterday",
+            "since=1x2h",
             "tail=5001",
             "selector=a+in",
             "workload=web",

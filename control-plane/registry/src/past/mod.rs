@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 pub use self::{
     changes::{Action, Change, Changes, Page},
-    options::{Options, parse_duration},
+    options::Options,
     point_in_time::{Point, PointInTime},
     purge::Purged,
 };

@@ -51,8 +51,8 @@ impl Options {
     /// Applies a retention rule: `7d` sets the default, and `pods=1h` overrides it for one resource.
     pub fn set_retention(&mut self, rule: &str) -> Result<(), Invalid> {
         let (resource, text) = rule.split_once('=').unwrap_or(("", rule));
-        let retention = parse_duration(text)
-            .ok_or_else(|| Invalid(format!("{text:?} is not a duration such as 4h or 7d")))?;
+        let retention = go_duration::parse_with_days(text)
+            .map_err(|_| Invalid(format!("{text:?} is not a duration such as 4h or 7d")))?;
         match resource {
             "" if retention.is_zero() => return Err("the default retention cannot be zero".into()),
             "" => self.retention = retention,
@@ -111,14 +111,6 @@ fn stored_resource(name: &str) -> Option<GroupResource> {
     let custom = group.filter(|group| group.contains('.') && api::names::is_dns_subdomain(name));
     let group: &str = catalog::storage_group(plural, group).or(custom)?;
     Some(GroupResource { group: group.into(), resource: plural.into() })
-}
-
-/// Parses a Go duration, or a whole number of days such as `3d`.
-pub fn parse_duration(text: &str) -> Option<Duration> {
-    match text.strip_suffix('d') {
-        Some(days) => (24 * HOUR).checked_mul(u32::from(days.parse::<u16>().ok()?)),
-        None => go_duration::parse(text).ok(),
-    }
 }
 
 #[cfg(test)]

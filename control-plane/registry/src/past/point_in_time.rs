@@ -6,8 +6,6 @@ use api::Status;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::parse_duration;
-
 /// A requested point in time, given as a revision or a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PointInTime {
@@ -31,7 +29,7 @@ impl PointInTime {
     /// Reads a revision, an RFC 3339 time, or an age such as `-10m` or `-2d`.
     pub fn parse(text: &str, now: Timestamp) -> Result<Self, Status> {
         let Some(age) = text.strip_prefix('-') else { return text.parse() };
-        let time = parse_duration(age).and_then(|age| now.checked_sub(age).ok());
+        let time = go_duration::parse_with_days(age).ok().and_then(|age| now.checked_sub(age).ok());
         time.map(Self::Time)
             .ok_or_else(|| Status::bad_request(format!("{text:?} is not an age such as -10m")))
     }

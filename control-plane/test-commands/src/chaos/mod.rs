@@ -69,13 +69,13 @@ pub struct Chaos {
     #[arg(long)]
     keep_going: bool,
     /// Time after which no further plan starts
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = go_duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = go_duration::parse_with_days)]
     budget: Duration,
     /// Longest time that the program takes to start, or waits before it retries
-    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = go_duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = go_duration::parse_with_days)]
     timeout: Duration,
     /// Time without changes after which the program is considered to have finished a step
-    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = go_duration::parse)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = go_duration::parse_with_days)]
     settle: Duration,
     /// Directory for junit.xml, and for the timeline.html and plan.json of a failure
     #[arg(long, value_name = "DIR", default_value = "chaos-report")]

@@ -19,6 +19,9 @@ const UNITS: [(&str, i128); 8] = [
     ("h", 3600 * NANOS),
 ];
 
+/// Additional units accepted by [`parse_with_days`] and by the OpenAPI `duration` format.
+const DAY_UNITS: [(&str, i128); 2] = [("d", 24 * 3600 * NANOS), ("w", 7 * 24 * 3600 * NANOS)];
+
 /// Additional units accepted only by the OpenAPI `duration` format.
 const LONG_UNITS: [(&str, i128); 8] = [
     ("nano", 1),
@@ -30,12 +33,7 @@ const LONG_UNITS: [(&str, i128); 8] = [
     ("day", 24 * 3600 * NANOS),
     ("week", 7 * 24 * 3600 * NANOS),
 ];
-const SHORT_UNITS: [(&str, i128); 4] = [
-    ("hr", 3600 * NANOS),
-    ("d", 24 * 3600 * NANOS),
-    ("w", 7 * 24 * 3600 * NANOS),
-    ("wk", 7 * 24 * 3600 * NANOS),
-];
+const SHORT_UNITS: [(&str, i128); 2] = [("hr", 3600 * NANOS), ("wk", 7 * 24 * 3600 * NANOS)];
 
 /// The text is malformed, negative or out of range.
 #[derive(Debug, thiserror::Error)]
@@ -46,13 +44,27 @@ pub struct Error {
 
 /// Parses a duration that is not negative.
 pub fn parse(text: &str) -> Result<Duration, Error> {
-    let nanos = parse_nanos(text).and_then(|nanos| u64::try_from(nanos).ok());
+    parse_unsigned(text, &[])
+}
+
+/// Like [`parse`], but also accepts days and weeks, as in `1d12h` or `2w`. This is the syntax of Kontiki's own
+/// flags and settings.
+pub fn parse_with_days(text: &str) -> Result<Duration, Error> {
+    parse_unsigned(text, &DAY_UNITS)
+}
+
+fn parse_unsigned(text: &str, more_units: &[(&str, i128)]) -> Result<Duration, Error> {
+    let nanos = parse_signed(text, more_units).and_then(|nanos| u64::try_from(nanos).ok());
     nanos.map(Duration::from_nanos).ok_or_else(|| Error { text: text.to_owned() })
 }
 
 /// Parses a signed duration into nanoseconds, like Go's `time.ParseDuration`. `None` if it is malformed or
 /// out of range.
 pub fn parse_nanos(text: &str) -> Option<i64> {
+    parse_signed(text, &[])
+}
+
+fn parse_signed(text: &str, more_units: &[(&str, i128)]) -> Option<i64> {
     let (negative, mut rest) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
         b'+' => (false, &text[1..]),
@@ -73,7 +85,7 @@ pub fn parse_nanos(text: &str) -> Option<i64> {
         }
         rest = &rest[end..];
         let length = rest.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(rest.len());
-        let (_, unit) = UNITS.iter().find(|(name, _)| *name == &rest[..length])?;
+        let (_, unit) = UNITS.iter().chain(more_units).find(|(name, _)| *name == &rest[..length])?;
         rest = &rest[length..];
         let whole = if whole.is_empty() { 0 } else { whole.parse::<i128>().ok()? };
         let digits = &fraction[..fraction.len().min(18)];
@@ -97,7 +109,7 @@ pub fn parse_openapi(text: &str) -> Option<i64> {
         let after = rest[start + digits..].trim_start();
         let length = after.find(|c: char| !c.is_ascii_alphabetic() && c != 'µ').unwrap_or(after.len());
         let unit = after[..length].to_lowercase();
-        let exact = UNITS.iter().chain(&SHORT_UNITS).find(|(name, _)| *name == unit);
+        let exact = UNITS.iter().chain(&DAY_UNITS).chain(&SHORT_UNITS).find(|(name, _)| *name == unit);
         if let Some((_, nanos)) = exact.or_else(|| LONG_UNITS.iter().find(|(name, _)| unit.starts_with(name)))
         {
             found = true;
@@ -146,6 +158,16 @@ mod tests {
         }
         for text in ["", "10", "ten", "5 apples", "-1s", "1e300h", "1.2.3s"] {
             assert!(parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn flags_also_accept_days_and_weeks() {
+        for (text, hours) in [("0", 0), ("120m", 2), ("3d", 72), ("1d12h", 36), ("0.5d", 12), ("2w", 336)] {
+            assert_eq!(parse_with_days(text).unwrap(), Duration::from_secs(hours * 3600), "{text}");
+        }
+        for text in ["d", "3", "-1d", "1 day", "999999d"] {
+            assert!(parse_with_days(text).is_err(), "{text}");
         }
     }
 

@@ -17,7 +17,7 @@ pub(crate) fn parse(text: &str, now_unix_ms: u64) -> Result<PointInTime, String>
         )
     };
     if let Some(age) = text.strip_prefix('-') {
-        let age = go_duration::parse(age).map_err(|_| wrong())?;
+        let age = go_duration::parse_with_days(age).map_err(|_| wrong())?;
         let age_ms = u64::try_from(age.as_millis()).map_err(|_| wrong())?;
         return Ok(PointInTime::UnixMs(now_unix_ms.saturating_sub(age_ms)));
     }

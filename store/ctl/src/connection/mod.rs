@@ -95,7 +95,7 @@ pub struct ConnectionFlags {
         long,
         env = "ETCDCTL_DIAL_TIMEOUT",
         default_value = "2s",
-        value_parser = go_duration::parse,
+        value_parser = go_duration::parse_with_days,
         hide_short_help = true
     )]
     pub dial_timeout: Duration,
@@ -104,7 +104,7 @@ pub struct ConnectionFlags {
         long,
         env = "ETCDCTL_COMMAND_TIMEOUT",
         default_value = "5s",
-        value_parser = go_duration::parse,
+        value_parser = go_duration::parse_with_days,
         hide_short_help = true
     )]
     pub command_timeout: Duration,
@@ -113,7 +113,7 @@ pub struct ConnectionFlags {
         long,
         env = "ETCDCTL_KEEPALIVE_TIME",
         default_value = "2s",
-        value_parser = go_duration::parse,
+        value_parser = go_duration::parse_with_days,
         hide_short_help = true
     )]
     pub keepalive_time: Duration,
@@ -122,7 +122,7 @@ pub struct ConnectionFlags {
         long,
         env = "ETCDCTL_KEEPALIVE_TIMEOUT",
         default_value = "6s",
-        value_parser = go_duration::parse,
+        value_parser = go_duration::parse_with_days,
         hide_short_help = true
     )]
     pub keepalive_timeout: Duration,

@@ -37,7 +37,9 @@ pub fn parse(text: &str) -> Result<TokenKind, Error> {
         "jwt" => {
             let ttl_s = match settings.remove("ttl") {
                 None | Some("") => TTL_S,
-                Some(ttl) => go_duration::parse(ttl).map_err(|error| wrong(error.to_string()))?.as_secs(),
+                Some(ttl) => {
+                    go_duration::parse_with_days(ttl).map_err(|error| wrong(error.to_string()))?.as_secs()
+                }
             };
             let method = settings.remove("sign-method").unwrap_or_default();
             let mut jwt = Settings::new(method, read("priv-key", settings.remove("priv-key"))?, ttl_s);

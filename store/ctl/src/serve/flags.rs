@@ -113,10 +113,10 @@ pub struct Flags {
     #[arg(long, env = "ETCD_MAX_CONCURRENT_CONNECTIONS", default_value_t = 0)]
     pub max_concurrent_connections: usize,
     /// Idle time after which a client gets a keepalive ping; 0 disables pings.
-    #[arg(long, env = "ETCD_GRPC_KEEPALIVE_INTERVAL", default_value = "10s", value_parser = go_duration::parse)]
+    #[arg(long, env = "ETCD_GRPC_KEEPALIVE_INTERVAL", default_value = "10s", value_parser = go_duration::parse_with_days)]
     pub grpc_keepalive_interval: Duration,
     /// Timeout for the response to a keepalive ping.
-    #[arg(long, env = "ETCD_GRPC_KEEPALIVE_TIMEOUT", default_value = "20s", value_parser = go_duration::parse)]
+    #[arg(long, env = "ETCD_GRPC_KEEPALIVE_TIMEOUT", default_value = "20s", value_parser = go_duration::parse_with_days)]
     pub grpc_keepalive_timeout: Duration,
     /// Log a warning if applying a batch of commands takes longer than this.
     #[arg(
@@ -124,7 +124,7 @@ pub struct Flags {
         alias = "experimental-warning-apply-duration",
         env = "ETCD_WARNING_APPLY_DURATION",
         default_value = "100ms",
-        value_parser = go_duration::parse
+        value_parser = go_duration::parse_with_days
     )]
     pub warning_apply_duration: Duration,
     /// Log a warning if a unary request takes longer than this.
@@ -133,7 +133,7 @@ pub struct Flags {
         alias = "experimental-warning-unary-request-duration",
         env = "ETCD_WARNING_UNARY_REQUEST_DURATION",
         default_value = "300ms",
-        value_parser = go_duration::parse
+        value_parser = go_duration::parse_with_days
     )]
     pub warning_unary_request_duration: Duration,
     /// Interval of progress notifications on idle watches that request them.
@@ -142,7 +142,7 @@ pub struct Flags {
         alias = "experimental-watch-progress-notify-interval",
         env = "ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL",
         default_value = "10m",
-        value_parser = go_duration::parse
+        value_parser = go_duration::parse_with_days
     )]
     pub watch_progress_notify_interval: Duration,
     /// Interval of corruption checks, which compare the members' hashes; 0 disables them.
@@ -151,12 +151,12 @@ pub struct Flags {
         alias = "experimental-corrupt-check-time",
         env = "ETCD_CORRUPT_CHECK_TIME",
         default_value = "10m",
-        value_parser = go_duration::parse
+        value_parser = go_duration::parse_with_days
     )]
     pub corrupt_check_time: Duration,
     /// How long all members must run a newer version before the cluster version is upgraded, as in 24h.
     /// Until then each member can be rolled back.
-    #[arg(long, env = "ETCD_UPGRADE_DELAY", default_value = "24h", value_parser = go_duration::parse)]
+    #[arg(long, env = "ETCD_UPGRADE_DELAY", default_value = "24h", value_parser = go_duration::parse_with_days)]
     pub upgrade_delay: Duration,
     /// Enable the gRPC gateway, which serves the API as JSON over HTTP.
     #[arg(long, env = "ETCD_ENABLE_GRPC_GATEWAY", go_boolean = true)]
@@ -421,7 +421,7 @@ fn backup_retention(text: &str) -> Result<Retention, String> {
 
 /// Parses a nonzero duration such as `72h`, `30m` or `90s`.
 fn age(text: &str) -> Option<Duration> {
-    go_duration::parse(text).ok().filter(|age| !age.is_zero())
+    go_duration::parse_with_days(text).ok().filter(|age| !age.is_zero())
 }
 
 fn addresses(option: &'static str, urls: &[String]) -> Result<Vec<SocketAddr>, Error> {
@@ -478,7 +478,9 @@ fn seconds(text: &str) -> Result<u64, Error> {
     let hours = text.parse::<u64>().ok().map(|hours| hours.checked_mul(3600));
     let read = hours.map(|seconds| seconds.ok_or_else(|| format!("{text} hours is out of range")));
     let read = read.unwrap_or_else(|| {
-        go_duration::parse(text).map(|duration| duration.as_secs()).map_err(|error| error.to_string())
+        go_duration::parse_with_days(text)
+            .map(|duration| duration.as_secs())
+            .map_err(|error| error.to_string())
     });
     read.map_err(|detail| refuse("auto-compaction-retention", &detail))
 }

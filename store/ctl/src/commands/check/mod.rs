@@ -33,7 +33,7 @@ pub enum Command {
         #[arg(long, default_value = "/etcdctl-check-perf/")]
         prefix: String,
         /// Duration of the check.
-        #[arg(long, default_value = "60s", value_parser = go_duration::parse)]
+        #[arg(long, default_value = "60s", value_parser = go_duration::parse_with_days)]
         duration: Duration,
     },
     /// Write many keys and report the resulting memory usage on the first endpoint
