@@ -143,7 +143,7 @@ pub enum Error {
     /// The member at this peer URL has a quorum.
     #[error(
         "the server at {0} has a majority, so the cluster is available. To replace a lost server, run \
-         `kontiki leave --server NAME` there, and join a new one"
+         `kontiki leave --server-name NAME` there, and join a new one"
     )]
     HasQuorum(String),
     /// The store member at this peer URL has a higher revision than this server, so the cluster should be

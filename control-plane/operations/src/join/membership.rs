@@ -212,7 +212,8 @@ fn is_new(members: &[pb::Member], name: &str, peer_url: &str) -> Result<bool, St
     let mut started = members.iter().filter(|member| !member.name.is_empty());
     match started.find(|member| member.name == name || is_there(member)) {
         Some(pb::Member { name, peer_ur_ls, .. }) => Err(conflict(format!(
-            "server {name} already exists at {}. If it is lost, run `kontiki leave --server {name}` on another server",
+            "server {name} already exists at {}. If it is lost, run `kontiki leave --server-name {name}` \
+             on another server",
             peer_ur_ls.concat()
         ))),
         None => Ok(!members.iter().any(is_there)),

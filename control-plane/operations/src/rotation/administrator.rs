@@ -84,7 +84,8 @@ pub async fn run<E: From<Error>>(
 fn describe(waiting: &Waiting) -> String {
     match waiting {
         Waiting::Servers(names) => format!(
-            "waiting for the servers {}: start them, see their logs, or remove a lost one with `kontiki leave --server NAME`",
+            "waiting for the servers {}: start them, see their logs, or remove a lost one with \
+             `kontiki leave --server-name NAME`",
             format_names(names)
         ),
         Waiting::Nodes(names) => format!(

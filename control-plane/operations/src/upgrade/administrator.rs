@@ -49,7 +49,7 @@ pub enum Error {
     Deleted,
     #[error("--skip: there is no {0}")]
     UnknownNode(Machine),
-    #[error("{0} is down: start it, or remove it with `kontiki leave --server`")]
+    #[error("{0} is down: start it, or remove it with `kontiki leave --server-name`")]
     ServerDown(Machine),
     #[error("{0} is not ready: repair it, or exclude it with --skip")]
     NodeNotReady(Machine),

@@ -64,8 +64,8 @@ pub enum Refusal {
     MajorityLost { others: usize, reachable: usize },
     #[error(
         "only {reachable} of the {others} other servers can be reached, which is not a majority: the \
-         cluster would stop. Start the others, or remove lost servers with `kontiki leave --server-name \
-         NAME`"
+         cluster would stop. Start the others, or remove lost servers with \
+         `kontiki leave --server-name NAME`"
     )]
     MajorityAtRisk { others: usize, reachable: usize },
     #[error("this machine's server cannot leave the cluster: {}\nStart it with `systemctl start kontiki`. To delete its data and \
