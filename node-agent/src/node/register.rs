@@ -80,8 +80,10 @@ impl Registrar {
                     last = None;
                     if let Err(error) = self.register().await {
                         warn!(error = chain(&error), "the node could not be registered");
+                    } else {
+                        backoff.reset();
                     }
-                    retry::REQUEST.first()
+                    backoff.next_delay().min(options.status_interval)
                 }
                 Err(error) => {
                     warn!(error = chain(&error), "the node's status could not be written");
