@@ -1,12 +1,12 @@
 //! Runs cluster DNS as a [side process](side_process), so that pods can resolve names while the agent
 //! restarts or cannot reach the API.
 
-use std::{fs, io, net::SocketAddr, path::Path, time::Duration};
+use std::{fs, io, net::SocketAddr, os::fd::OwnedFd, path::Path, time::Duration};
 
 use dns::{Feed, Server, Sockets};
 use futures::future::BoxFuture;
 use side_process::{Kind, Supervisor};
-use tokio::time::timeout;
+use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::subprocess;
@@ -73,7 +73,7 @@ async fn serve_here(
     feed: Feed,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
-    let (ours, theirs) = tokio::net::UnixStream::pair()?;
+    let (ours, theirs) = UnixStream::pair()?;
     let serving = async {
         _ = timeout(FIRST_FEED_WAIT, server.wait_complete()).await;
         server.serve(&sockets, shutdown.clone()).await
@@ -112,9 +112,17 @@ impl Child {
     /// Serves queries until shutdown, or until no agent can find this process.
     pub(crate) async fn run(self, shutdown: CancellationToken) -> io::Result<()> {
         let server = Server::new(self.options).map_err(io::Error::other)?;
+        let follow = async |peer: UnixStream| -> io::Result<()> {
+            if !is_dns_process(&peer) {
+                return server.follow(peer).await;
+            }
+            hand_over(peer, &self.sockets).await?;
+            shutdown.cancel();
+            Ok(())
+        };
         // Keep following while draining, so that a successor can still take over the sockets.
         let following = async {
-            self.process.run(server.wait_complete(), async |agent| server.follow(agent).await).await?;
+            self.process.run(server.wait_complete(), follow).await?;
             shutdown.cancel();
             std::future::pending().await
         };
@@ -129,6 +137,24 @@ impl Child {
             failed = following => failed,
         }
     }
+}
+
+/// Whether the peer is a DNS process instead of an agent. Only that of version 0.1.0 connects.
+fn is_dns_process(peer: &UnixStream) -> bool {
+    let pid = peer.peer_cred().ok().and_then(|credentials| credentials.pid());
+    let name = pid.and_then(|pid| fs::read(format!("/proc/{pid}/comm")).ok());
+    name.is_some_and(|name| name.trim_ascii_end() == KIND.name.to_bytes())
+}
+
+/// Sends pairs of UDP and TCP sockets to a successor of version 0.1.0, and waits until it has synced. It
+/// would otherwise kill this process, so a rollback during an API outage would lose all records.
+async fn hand_over(mut successor: UnixStream, sockets: &[Sockets]) -> io::Result<()> {
+    let mut copies = Vec::new();
+    for Sockets { udp, tcp } in sockets {
+        copies.extend([OwnedFd::from(udp.try_clone()?), OwnedFd::from(tcp.try_clone()?)]);
+    }
+    side_process::send_sockets(&successor, copies)?;
+    successor.read_u8().await.map(drop)
 }
 
 /// Returns the sockets of each address, and binds those that are not inherited.
@@ -149,4 +175,38 @@ fn open_sockets(addresses: &[SocketAddr], inherited: side_process::Sockets) -> i
 fn bind(address: SocketAddr) -> io::Result<Sockets> {
     Sockets::bind(address)
         .map_err(|why| io::Error::new(why.kind(), format!("cannot listen on {address} for DNS: {why}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{io::IoSliceMut, mem::MaybeUninit};
+
+    use futures::FutureExt as _;
+    use rustix::net::{
+        RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SocketType, recvmsg, sockopt::socket_type,
+    };
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_successor_of_the_first_release_receives_the_sockets_and_ends_the_handover() {
+        let sockets = [Sockets::bind("127.0.0.1:0".parse().unwrap()).unwrap()];
+        let (ours, mut successor) = UnixStream::pair().unwrap();
+        assert!(!is_dns_process(&ours));
+        let mut handover = Box::pin(hand_over(ours, &sockets));
+        assert!(handover.as_mut().now_or_never().is_none(), "the successor has not synced");
+
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        recvmsg(&successor, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC).unwrap();
+        let Some(RecvAncillaryMessage::ScmRights(files)) = control.drain().next() else {
+            panic!("no sockets were sent")
+        };
+        let types: Vec<SocketType> = files.map(|file| socket_type(file).unwrap()).collect();
+        assert_eq!(types, [SocketType::DGRAM, SocketType::STREAM]);
+
+        successor.write_u8(0).await.unwrap();
+        handover.await.unwrap();
+    }
 }

@@ -31,7 +31,7 @@ mod tests;
 use std::ffi::CStr;
 
 pub use child::Child;
-pub use sockets::Sockets;
+pub use sockets::{Sockets, send as send_sockets};
 pub use supervisor::{Process, Supervisor, kill};
 
 /// The constant properties of one kind of side process.

@@ -50,8 +50,8 @@ fn is_udp(socket: &OwnedFd) -> bool {
     socket_type(socket) == Ok(SocketType::DGRAM)
 }
 
-/// Sends one byte with the first [`SOCKETS_MAX`] sockets.
-pub(crate) fn send(to: impl AsFd, sockets: Vec<OwnedFd>) -> io::Result<()> {
+/// Sends one byte with as many of the sockets as fit in one message.
+pub fn send(to: impl AsFd, sockets: Vec<OwnedFd>) -> io::Result<()> {
     let files: Vec<BorrowedFd<'_>> = sockets.iter().take(SOCKETS_MAX).map(AsFd::as_fd).collect();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
