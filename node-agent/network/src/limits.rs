@@ -65,6 +65,11 @@ pub const NAMESPACE_ELEMENTS_MAX: usize = 512 * 1024;
 /// because it needs its own set and two rules.
 #[cfg(feature = "proxy")]
 pub const AFFINITY_ELEMENTS: usize = 32;
+/// Maximum endpoints per Service port that receive traffic: more than a DaemonSet has on 5,000 nodes. The
+/// table needs two chains for every count up to the largest, and its load time grows quadratically. This many
+/// take about 3 s, whereas the element budgets alone would allow 16 times as many.
+#[cfg(feature = "proxy")]
+pub const PORT_ENDPOINTS_MAX: usize = 8192;
 /// How long the initial sync waits for the traffic claims table, which grants Services their ports on node
 /// addresses.
 #[cfg(feature = "proxy")]

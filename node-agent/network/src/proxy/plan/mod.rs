@@ -385,7 +385,8 @@ impl Planner {
         } else {
             usable.retain(|(endpoint, _)| endpoint.serving_while_terminating);
         }
-        usable.into_iter().map(|(_, back)| back).collect::<BTreeSet<_>>().into_iter().collect()
+        let distinct: BTreeSet<_> = usable.into_iter().map(|(_, back)| back).collect();
+        distinct.into_iter().take(limits::PORT_ENDPOINTS_MAX).collect()
     }
 
     /// Keeps the endpoints hinted for this node, or else for its zone. Hints apply only if every endpoint has
@@ -497,9 +498,10 @@ impl Planner {
             "its addresses, ports and endpoints need too many rules for one Service or its namespace";
         let (ports, weight) =
             (fronts.ports.len(), fronts.affinity_seconds.map_or(1, |_| limits::AFFINITY_ELEMENTS));
-        let (mut searches, mut per_address) = (0, ports);
+        let (mut searches, mut per_address, mut endpoints) = (0, ports, 0);
         for slice in self.slices_of(key) {
             searches += ports;
+            endpoints += slice.endpoints.len();
             per_address += slice.ports.len().min(ports) * slice.endpoints.len() * weight;
         }
         let has_node_ports = fronts.ports.iter().any(|port| port.node_port.is_some());
@@ -510,6 +512,9 @@ impl Planner {
             fault(format!("it is not served: {TOO_LARGE}"));
             return None;
         };
+        if endpoints > limits::PORT_ENDPOINTS_MAX {
+            fault(format!("each port uses at most {} of its endpoints", limits::PORT_ENDPOINTS_MAX));
+        }
         let balanced = fronts.balanced.iter().map(|address| (*address, false));
         let mut outer: Vec<_> =
             balanced.chain(fronts.external.iter().map(|address| (*address, true))).collect();

@@ -100,11 +100,13 @@ fn only_ready_endpoints_get_traffic_and_terminating_ones_when_none_is_ready() {
 }
 
 #[test]
-fn every_endpoint_of_a_large_service_gets_traffic() {
-    let mut planner = with_web(json!({}));
-    let endpoints = (0..5000).map(|n| endpoint(&format!("10.244.{}.{}", n / 250, 2 + n % 250), "other"));
-    put_slice(&mut planner, "web", 8080, endpoints.collect());
-    assert_eq!(backends(&planner).len(), 5000);
+fn every_endpoint_of_a_large_service_gets_traffic_up_to_a_limit() {
+    for (count, expected) in [(5000, 5000), (9000, crate::limits::PORT_ENDPOINTS_MAX)] {
+        let mut planner = with_web(json!({}));
+        let endpoints = (0..count).map(|n| endpoint(&format!("10.244.{}.{}", n / 250, 2 + n % 250), "other"));
+        put_slice(&mut planner, "web", 8080, endpoints.collect());
+        assert_eq!(backends(&planner).len(), expected);
+    }
 }
 
 #[test]
