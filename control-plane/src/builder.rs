@@ -30,6 +30,7 @@ use crate::{
     plugins::built_in,
     start::{
         self, Plan,
+        mode::Mode,
         progress::{Deadline, Progress, Startup, Timeout},
     },
 };
@@ -56,7 +57,7 @@ pub struct Builder {
     pub(crate) options: Options,
     /// See [`Plan::default_certificate`].
     pub(crate) default_certificate: Option<(Pem, Pem)>,
-    /// See [`Plan::sandbox`].
+    /// See [`Mode::Fixture`].
     pub(crate) sandbox: Option<store::Dependencies>,
     // The following fields are merged into the options only at startup, so that the order of builder calls
     // does not matter.
@@ -285,7 +286,7 @@ impl Builder {
                 format!("an in-process cluster needs 1 to {CLUSTER_SERVERS_MAX} servers, all `in_memory()`");
             return Err(Error::Options(why));
         }
-        let keys = self.pki(&self.options, true, &Start::Found)?;
+        let keys = self.pki(&self.options, &Mode::InMemory, &Start::Found)?;
         let (mut listeners, mut peers) = (Vec::new(), Vec::new());
         for number in 1..=servers {
             let (address, listener) = listen_on_loopback()?;
@@ -312,8 +313,8 @@ impl Builder {
         deadline: Deadline,
     ) -> Result<ControlPlane, Error> {
         let progress = Progress::default();
-        let mut startup = Startup { tasks: TaskSet::new(), progress: progress.clone() };
-        let spawning = progress.log_during(self.spawn_with(peer_listener, &mut startup));
+        let startup = Startup { tasks: TaskSet::new(), progress: progress.clone() };
+        let spawning = progress.log_during(self.spawn_with(peer_listener, &startup));
         let spawned = deadline.enforce(&progress, Box::pin(spawning)).await;
         if spawned.is_err()
             && let Err(error) = startup.tasks.shut_down(Some(crate::limits::STOP_TIMEOUT)).await
@@ -327,22 +328,23 @@ impl Builder {
     async fn spawn_with(
         mut self,
         peer_listener: Option<TcpListener>,
-        startup: &mut Startup,
+        startup: &Startup,
     ) -> Result<ControlPlane, Error> {
         let in_memory = matches!(self.storage, Some(Storage::Memory));
+        let mode = Mode::select(in_memory, self.host.clone(), self.sandbox.take())?;
         let options = self.settled_options()?;
         if !in_memory {
             crate::data_format::check_server(&options.data_dir)?;
         }
-        let options = self.join_cluster(options, in_memory).await?;
+        let options = self.join_cluster(options, &mode).await?;
         options.validate()?;
         let crds = self.crds.drain(..).map(Crd::build).collect::<Result<Vec<_>, _>>()?;
         let mut admission = registry::admission::Registry::default();
         for plugin in std::mem::take(&mut self.admission) {
             admission.register(plugin).map_err(Error::options)?;
         }
-        let start = self.decide_start(&options, in_memory)?;
-        let pki = self.pki(&options, in_memory, &start)?;
+        let start = self.decide_start(&options, &mode)?;
+        let pki = self.pki(&options, &mode, &start)?;
         let can_rotate = !in_memory && options.etcd_servers.is_empty();
         let ca = can_rotate.then(|| tokio::sync::watch::Sender::new(built_in::cluster_ca(&pki)));
         let rotating_ca = ca.as_ref().map(tokio::sync::watch::Sender::subscribe);
@@ -352,8 +354,6 @@ impl Builder {
         built_in.retain(|ours| self.plugins.iter().all(|theirs| theirs.name() != ours.name()));
         let Self {
             plugins,
-            host,
-            sandbox,
             default_certificate,
             #[cfg(feature = "rocksdb")]
             backups,
@@ -365,12 +365,10 @@ impl Builder {
         } = self.plugins(built_in);
         let plan = Plan {
             options,
-            in_memory,
+            mode,
             start,
             pki,
             ca,
-            host,
-            sandbox,
             default_certificate,
             peer_listener,
             crds,
@@ -416,13 +414,13 @@ impl Builder {
     }
 
     /// Joins a cluster if requested, and applies the persisted join state to the options.
-    async fn join_cluster(&self, mut options: Options, in_memory: bool) -> Result<Options, Error> {
+    async fn join_cluster(&self, mut options: Options, mode: &Mode) -> Result<Options, Error> {
         self.check_replicas(&options)?;
         // Another crate may enable the store's feature, but the checks for a restored cluster need ours.
         if !cfg!(feature = "rocksdb") && self.has_store_on_disk(&options) {
             return Err(Error::options("a data directory requires the cargo feature `rocksdb` of kontiki"));
         }
-        if in_memory || self.host.is_some() {
+        if !mode.is_persistent() {
             return match self.invitation {
                 Some(_) => {
                     Err(Error::options("only a server with a data directory can join; see `start_cluster`"))
@@ -460,8 +458,8 @@ impl Builder {
         Ok(options)
     }
 
-    fn decide_start(&self, options: &Options, in_memory: bool) -> Result<Start, Error> {
-        if in_memory || !options.etcd_servers.is_empty() {
+    fn decide_start(&self, options: &Options, mode: &Mode) -> Result<Start, Error> {
+        if mode.is_in_memory() || !options.etcd_servers.is_empty() {
             return Ok(Start::Found);
         }
         if self.creates_cluster {
@@ -470,15 +468,15 @@ impl Builder {
         Ok(lineage::decide(&options.data_dir, options.peers.iter().any(|peer| peer.name != options.name))?)
     }
 
-    fn pki(&self, options: &Options, in_memory: bool, start: &Start) -> Result<Pki, Error> {
+    fn pki(&self, options: &Options, mode: &Mode, start: &Start) -> Result<Pki, Error> {
         match &self.keys {
-            Some(keys) if in_memory => Ok(keys.clone()),
+            Some(keys) if mode.is_in_memory() => Ok(keys.clone()),
             Some(_) => Err(Error::options("a server with a data directory takes its keys from pkiDir")),
-            None if in_memory && options.pki_dir.is_none() => Ok(Pki::create()?),
+            None if mode.is_in_memory() && options.pki_dir.is_none() => Ok(Pki::create()?),
             None => {
                 let (store, keys) = (lineage::store_layout(&options.data_dir), options.authorities());
                 let has_cluster = *start != Start::Found || store.identity().exists();
-                if !in_memory && has_cluster && !keys.join("ca.crt").exists() {
+                if !mode.is_in_memory() && has_cluster && !keys.join("ca.crt").exists() {
                     return Err(Error::NoKeys { store: store.0, keys });
                 }
                 Ok(Pki::open(&keys)?)

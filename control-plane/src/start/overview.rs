@@ -9,19 +9,20 @@ use jiff::Timestamp;
 use operations::{backup, certificates::CertificateRole, presence};
 use registry::Registry;
 
-use super::services::Wiring;
+use super::Wiring;
 use crate::Options;
 
-pub(crate) fn serve(wiring: &Wiring<'_>) {
+pub(super) fn serve(wiring: &Wiring<'_>, #[cfg(feature = "monitoring")] charts: monitoring::charts::Charts) {
     let source = OwnServer {
-        options: wiring.options.clone(),
-        in_memory: wiring.in_memory,
-        registry: wiring.access.registry().clone(),
-        member: wiring.member.clone(),
+        options: wiring.plan.options.clone(),
+        in_memory: wiring.plan.mode.is_in_memory(),
+        registry: wiring.registry.clone(),
+        member: wiring.backend.member().cloned(),
         #[cfg(feature = "monitoring")]
-        charts: wiring.charts.clone(),
+        charts,
     };
-    wiring.access.serve("overview", Arc::new(Overview::new(wiring.access.clone(), Arc::new(source))));
+    let access = wiring.api.access();
+    access.serve("overview", Arc::new(Overview::new(access.clone(), Arc::new(source))));
 }
 
 struct OwnServer {

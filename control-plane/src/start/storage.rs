@@ -1,39 +1,97 @@
 //! A server's backing store: an embedded member or an external etcd.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use apiserver::pki::Issued;
+use futures::TryFutureExt as _;
 use operations::{
     certificates::{CertificateRole, Files, client_tls},
     lineage::Start,
     pki::Pki,
 };
-use registry::encryption::Encryption;
-use store_client::remote::{self, RemoteKv};
+use registry::{VersionSource, encryption::Encryption};
+use store_client::{
+    Kv,
+    remote::{self, RemoteKv},
+};
+use tasks::TaskSet;
+use tonic::service::Routes;
 
-use crate::{Error, start::Plan};
+use super::{Mode, Plan};
+use crate::Error;
 
-/// Starts this server's store member.
-pub(crate) async fn start_member(plan: &mut Plan) -> Result<store::Server, Error> {
+/// The store that backs the API.
+pub(super) enum Backend {
+    /// A member in this process, with its etcd API and its Raft transport.
+    Embedded { member: store::Handle, client_routes: Routes, peer_routes: Routes },
+    /// The servers in `etcd_servers`.
+    External(RemoteKv),
+}
+
+impl Backend {
+    pub(super) fn kv(&self) -> Arc<dyn Kv> {
+        match self {
+            Self::Embedded { member, .. } => Arc::new(member.clone()),
+            Self::External(remote) => Arc::new(remote.clone()),
+        }
+    }
+
+    pub(super) fn member(&self) -> Option<&store::Handle> {
+        if let Self::Embedded { member, .. } = self { Some(member) } else { None }
+    }
+
+    /// The embedded member, if it has a data directory.
+    pub(super) fn on_disk(&self, mode: &Mode) -> Option<&store::Handle> {
+        self.member().filter(|_| !mode.is_in_memory())
+    }
+
+    pub(super) fn client_routes(&self) -> Option<Routes> {
+        if let Self::Embedded { client_routes, .. } = self { Some(client_routes.clone()) } else { None }
+    }
+
+    pub(super) fn peer_routes(&self) -> Option<Routes> {
+        if let Self::Embedded { peer_routes, .. } = self { Some(peer_routes.clone()) } else { None }
+    }
+
+    pub(super) fn remote(&self) -> Option<RemoteKv> {
+        if let Self::External(remote) = self { Some(remote.clone()) } else { None }
+    }
+}
+
+/// Starts the embedded member, or connects to the external store. Also returns the source of the emulated
+/// Kubernetes version. With an external etcd, there is no version emulation.
+pub(super) async fn start(
+    plan: &mut Plan,
+    tasks: &TaskSet<Error>,
+) -> Result<(Backend, VersionSource), Error> {
+    if !plan.options.etcd_servers.is_empty() {
+        return Ok((Backend::External(connect(plan)?), VersionSource::default()));
+    }
+    let server = start_member(plan).await?;
+    let (member, version) = (server.handle(), operations::upgrade::emulation::source(&server));
+    let (peer_routes, client_routes) = (server.peer_routes(), server.client_routes());
+    tasks.spawn_essential("the store", server.run(tasks.stop_signal().clone()).map_err(Error::from));
+    Ok((Backend::Embedded { member, client_routes, peer_routes }, version))
+}
+
+async fn start_member(plan: &mut Plan) -> Result<store::Server, Error> {
     let options = member_options(plan)?;
-    let started = match (&plan.host, plan.peer_listener.take()) {
-        (Some(host), _) => {
+    let started = match (&plan.mode, plan.peer_listener.take()) {
+        (Mode::Hosted(host), _) => {
             let options = options.configure(|it| {
                 it.peer_tls = None;
                 it.client_tls = None;
             });
             store::Server::start_with(options, store::Listeners::default(), host.store.clone())
         }
-        (None, Some(listener)) => {
+        (_, Some(listener)) => {
             store::Server::start_on(options, store::Listeners { peer: vec![listener], client: Vec::new() })
         }
-        (None, None) => match plan.sandbox.clone() {
-            Some(dependencies) => {
-                let listeners = store::Listeners::bind(&options)?;
-                store::Server::start_with(options, listeners, dependencies)
-            }
-            None => store::Server::start(options),
-        },
+        (Mode::Fixture(dependencies), None) => {
+            let listeners = store::Listeners::bind(&options)?;
+            store::Server::start_with(options, listeners, dependencies.clone())
+        }
+        (Mode::Persistent | Mode::InMemory, None) => store::Server::start(options),
     };
     let has_no_store = matches!(plan.start, Start::Join(_));
     started.await.map_err(|why| match why {
@@ -43,7 +101,7 @@ pub(crate) async fn start_member(plan: &mut Plan) -> Result<store::Server, Error
 }
 
 fn member_options(plan: &Plan) -> Result<store::Options, Error> {
-    let Plan { options, pki, in_memory, .. } = plan;
+    let Plan { options, pki, mode, .. } = plan;
     let data_dir = options.data_dir.join("store");
     let mut store = match options.peers.as_slice() {
         [] => store::Options::single(data_dir).configure(|it| it.name = options.name.clone()),
@@ -58,7 +116,7 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
         store.members = BTreeMap::from([(options.name.clone(), store.peer_url.clone())]);
     }
     if let Start::Resume(peers) | Start::Join(peers) = &plan.start
-        && (options.listen_peer.is_some() || plan.host.is_some())
+        && (options.listen_peer.is_some() || mode.is_hosted())
     {
         // The options list only the members that existed at this server's first start, so add those that
         // joined later.
@@ -69,7 +127,7 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
     if options.has_joined || plan.start != Start::Found {
         store.cluster_state = store::ClusterState::Existing;
     }
-    let tls = if *in_memory {
+    let tls = if mode.is_in_memory() {
         let Issued { certificate: cert_pem, key: key_pem } =
             CertificateRole::Members.create(&options.operations(), pki)?;
         let mut tls = store::Tls::default();
@@ -80,7 +138,7 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
         let ca = Some(Pki::store_ca_path(&options.authorities()));
         store::Tls::from_files(store::TlsFiles::new(cert, key, ca))?
     };
-    store.in_memory = *in_memory;
+    store.in_memory = mode.is_in_memory();
     let history = options.history()?;
     store.history_retention = history.store_retention();
     let usual = if history.enabled { crate::limits::HISTORY_WINDOW_S } else { store.history_window_s };
@@ -97,9 +155,9 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
 }
 
 /// Creates a client for the store at `etcd_servers`.
-pub(crate) fn connect(plan: &Plan) -> Result<RemoteKv, Error> {
-    let Plan { options, pki, in_memory, .. } = plan;
-    let identity = if *in_memory {
+fn connect(plan: &Plan) -> Result<RemoteKv, Error> {
+    let Plan { options, pki, mode, .. } = plan;
+    let identity = if mode.is_in_memory() {
         let Issued { certificate, key } = CertificateRole::Store.create(&options.operations(), pki)?;
         (certificate, key)
     } else {
@@ -114,12 +172,12 @@ pub(crate) fn connect(plan: &Plan) -> Result<RemoteKv, Error> {
 }
 
 /// Loads the encryption-at-rest configuration.
-pub(crate) fn encryption(plan: &Plan) -> Result<Encryption, Error> {
+pub(super) fn encryption(plan: &Plan) -> Result<Encryption, Error> {
     let (options, connect) = (&plan.options, Box::new(apiserver::key_service::connect));
     Ok(match &options.encryption_provider_config {
         Some(path) => Encryption::open(path, connect)?,
         // Nothing is persisted, so no encryption is needed.
-        None if plan.in_memory && options.pki_dir.is_none() => Encryption::default(),
+        None if plan.mode.is_in_memory() && options.pki_dir.is_none() => Encryption::default(),
         None => Encryption::open(&Pki::encryption_path(&options.authorities()), connect)?,
     })
 }
