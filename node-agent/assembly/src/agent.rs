@@ -1,29 +1,19 @@
 //! A node: CRI runtime, node agent, service proxy, network policies, cluster DNS and routes to the other
 //! nodes, in one process.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+mod start;
+
+use std::path::{Path, PathBuf};
 
 use async_recursion::async_recursion as boxed;
-use client::{Client, Informers, Supervisor, events::Recorder, grpc::Remote};
-use network::{dns_redirect::DnsRedirect, firewall, policy::Enforcer, proxy};
+use network::{dns_redirect::DnsRedirect, policy::Enforcer};
 use node_agent::cri;
-use operations::{
-    files::failed,
-    identity::Guard,
-    join::maintenance::{self, NodeMaintenance},
-    settings::{Component, ranges},
-};
+use operations::{files::failed, join::maintenance, settings::ranges};
 use tasks::{Failure, TaskSet};
 use tokio_util::sync::CancellationToken;
-use tracing::{info, warn};
+use tracing::info;
 
-use crate::{
-    Options, dns_process, ingress_proxy, metrics, peers, remote_nodes::RemoteNodes, resolver, tunnel, volumes,
-};
+use crate::{Options, dns_process, ingress_proxy, remote_nodes::RemoteNodes, volumes};
 
 /// Why a node could not start or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -102,7 +92,7 @@ impl Error {
 /// # }
 /// ```
 pub struct Agent {
-    parts: TaskSet<Error>,
+    tasks: TaskSet<Error>,
     handle: node_agent::agent::Handle,
     _lock: Option<std::fs::File>,
 }
@@ -114,218 +104,10 @@ impl Agent {
         let options = options.settled()?;
         crate::data_format::claim(&options.data_dir)?;
         let lock = maintenance::lock(&options.operations())?;
-        let connection = Arc::new(Remote::connect(&options.servers, &options.tls()?)?);
-        let objects = Arc::new(Guard::new(connection.clone(), &options.data_dir, &options.name));
-        let parts = TaskSet::new();
-        let stop = parts.stop_signal().clone();
-
-        let (socket, pod_network, stream_handler) = match &options.container_runtime_endpoint {
-            Some(socket) => (socket.clone(), None, None),
-            None => {
-                let (of, ending) = (options.runtime()?, stop.clone());
-                let socket = of.socket.clone();
-                let server = runtime::Server::start(of).await?;
-                let (network, stream_handler) = (server.pod_network(), server.stream_handler());
-                parts.spawn_essential("the container runtime", async move {
-                    server.serve(ending).await.map_err(Error::from)
-                });
-                (socket, Some(network), Some(stream_handler))
-            }
-        };
-
-        let public_key = match &pod_network {
-            Some(network) => peers::start_wireguard(&options, network).await?,
-            None => None,
-        };
-
-        let informers = Informers::new(objects.clone(), stop.clone());
-        let (maintenance, of, ending) = (
-            NodeMaintenance::new(&options.operations(), connection.clone())?,
-            informers.clone(),
-            stop.clone(),
-        );
-        let certificates = metrics::Certificates {
-            files: [options.client_certificate.clone(), options.server_certificate.clone()],
-            failed_renewals: maintenance.failed_renewals.clone(),
-        };
-        parts.spawn_essential("certificate renewal", async move {
-            maintenance.run(of, ending).await.map_err(Error::from)
-        });
-        let own_address = operations::join::node::own_address(&options.operations())?;
-        if let Some(own) = own_address.clone() {
-            let changed = stop.clone().run_until_cancelled_owned(own.changed());
-            parts.spawn_essential("the address monitor", async move {
-                changed.await.map_or(Ok(()), |moved| Err(Error::from(moved)))
-            });
-        }
-        let health = proxy::Health::default();
-        let (outages, proxy_health) = (health.outages(), health.clone());
-        let redirect = DnsRedirect::new(options.instance());
-        let dns_address = ranges::dns_address(options.service_cidr);
-        let dns_feed =
-            (!options.disable.contains(&Component::Dns)).then(|| dns::Feed::new(&informers, &options.name));
-        if let Some(feed) = dns_feed.clone() {
-            network::address::add(dns_address).await?;
-            let of = resolver::dns_options(&options, dns_address);
-            let dns = dns_process::start(of, &options.data_dir, feed, stop.clone());
-            let dns = dns.await.map_err(Error::Dns)?;
-            parts.spawn_essential("cluster DNS", async move { dns.await.map_err(Error::Dns) });
-            let (outages, ending) = (outages.clone(), stop.clone());
-            parts.spawn_essential_infallible("the cluster DNS rules", async move {
-                ending.run_until_cancelled(redirect.maintain(dns_address, &outages)).await
-            });
-        } else {
-            dns_process::remove(&options.data_dir).await.map_err(Error::Dns)?;
-            redirect.remove().await.map_err(Error::network)?;
-            network::address::remove(dns_address).await?;
-        }
-        let has_proxy = !options.disable.contains(&Component::ServiceProxy);
-        let (recorder, events) = Recorder::new(Client::new(objects.clone()), "service-proxy", &options.name);
-        if has_proxy {
-            let serving = health.clone().serve(options.name.clone(), informers.clone(), stop.clone());
-            parts.spawn_essential_infallible("the service proxy health server", serving);
-            // This task exits when the last recorder is dropped, and only proxies keep one.
-            parts.spawn_essential_infallible("the service proxy event recorder", events.run(stop.clone()));
-        }
-        let remote_nodes = RemoteNodes::new(&options);
-        let (remote, of, ending) = (remote_nodes.clone(), informers.clone(), stop.clone());
-        let client = Client::new(objects.clone());
-        parts.spawn_essential_infallible("the tunnel to other clusters", async move {
-            ending.run_until_cancelled(Box::pin(remote.run(&client, &of))).await
-        });
-        for proxy in options.proxies() {
-            if !has_proxy {
-                proxy.remove().await.map_err(Error::network)?;
-                continue;
-            }
-            let proxy = proxy.with_recorder(recorder.clone()).with_reachability(remote_nodes.reachability());
-            let (proxy, of, ending) = (proxy.reporting_to(health.clone()), informers.clone(), stop.clone());
-            parts.spawn_essential_infallible("the service proxy", async move { proxy.run(of, ending).await });
-        }
-        let (needs, ending) = (options.firewall(), stop.clone());
-        parts.spawn_essential_infallible("the firewall check", async move {
-            ending.run_until_cancelled(warn_of_firewalls(needs)).await
-        });
-        let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
-        parts.spawn_essential_infallible("load balancers", async move {
-            network::load_balancer::run(name, of, has_proxy.then_some(health), ending).await
-        });
-        let policies = if options.disable.contains(&Component::NetworkPolicy) {
-            warn!("network policies are disabled: this node does not enforce them");
-            Enforcer::new(options.policy()).remove().await.map_err(Error::network)?;
-            None
-        } else {
-            let (recorder, writer) =
-                Recorder::new(Client::new(objects.clone()), "network-policies", &options.name);
-            let enforcer = Enforcer::new(options.policy()).reporting_to(outages.clone(), recorder);
-            let enforcer = enforcer.with_marker_file(options.data_dir.join("no-network-policies"));
-            let (policies, of, ending) = (enforcer.handle(), informers.clone(), stop.clone());
-            if !options.disable.contains(&Component::Ingress) {
-                // A proxy started by a previous agent may already be listening on these ports.
-                policies.set_proxy_ports(&options.ingress_ports, &[]);
-            }
-            parts.spawn_essential_infallible("network policies", async move {
-                tokio::join!(writer.run(ending.clone()), enforcer.run(of, ending))
-            });
-            Some(policies)
-        };
-        let of_ingress: node_agent::WriteMetrics = if options.disable.contains(&Component::Ingress) {
-            ingress_proxy::remove(&options).await?;
-            Arc::new(|_| ())
-        } else {
-            let mut server =
-                ingress::Server::new(ingress_proxy::options(&options), objects.clone(), informers.clone())
-                    .with_reachability(remote_nodes.reachability());
-            if let Some(policies) = policies.clone() {
-                server =
-                    server.with_ports_handler(Box::new(move |tcp, udp| policies.set_proxy_ports(tcp, udp)));
-            }
-            let (metrics, ending) = (server.metrics(), stop.clone());
-            parts.spawn_essential_infallible("ingress", async move { server.run(ending).await });
-            Arc::new(move |text| text.push_str(&metrics.to_string()))
-        };
-        {
-            let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
-            let (client, is_built_in) = (Client::new(objects.clone()), options.has_built_in_network());
-            parts.spawn_essential_infallible("network settings", async move {
-                let published = peers::publish(&name, public_key.as_deref(), is_built_in, &client, &of);
-                ending.run_until_cancelled(Box::pin(published)).await;
-            });
-        }
-        if let Some(network) = pod_network {
-            let (name, of, ending) = (options.name.clone(), informers.clone(), stop.clone());
-            let outages = outages.clone();
-            parts.spawn_essential_infallible("routes", async move {
-                let kept =
-                    async { tokio::join!(peers::follow(&name, &network, &of), network.maintain(&outages)) };
-                ending.run_until_cancelled(kept).await;
-            });
-        }
-
-        let runtime = cri::Remote::new(&socket).map_err(Error::Cri)?;
-        let runtime = Arc::new(runtime);
-        let tunnels = Arc::new(tunnel::Tunnels::new(&options, &informers, runtime.clone()));
-        let volume_engine = volumes::engine(&options, &informers);
-        let (counted, tunneled) = (tunnels.clone(), tunnels.agent.clone());
-        let supervisor = Supervisor::new(&options.name, objects.clone()).informers(informers);
-        let monitor = supervisor.monitor();
-        let isolate: node_agent::Isolate = Arc::new(move |pod, addresses| {
-            let policies = policies.clone();
-            Box::pin(async move {
-                let Some(policies) = policies else { return true };
-                policies.isolate(&pod, &addresses).await
-            })
-        });
-        let health: node_agent::HealthCheck = Arc::new(move || outages.describe());
-        let readiness: node_agent::HealthCheck =
-            Arc::new(move || Some(own_address.as_ref()?.fault()?.to_string()));
-        let of_dns: node_agent::WriteMetrics =
-            Arc::new(move |text| dns_feed.iter().for_each(|feed| feed.write_metrics(text)));
-        let of_proxy: node_agent::WriteMetrics = Arc::new(move |text| proxy_health.write_metrics(text));
-        let requests = connection.metrics();
-        let metrics: node_agent::WriteMetrics = Arc::new(move |text| {
-            operations::process_metrics::write(text);
-            requests.write(text);
-            certificates.write(client::clock::now().as_second(), text);
-            monitor.write_metrics(text);
-            counted.write_metrics(text);
-            remote_nodes.write_metrics(text);
-        });
-        let of = options.node_agent(socket);
-        let prober = Arc::new(node_agent::TcpProber { connection: connection.clone() });
-        #[cfg(feature = "pod-logs")]
-        let log_pipeline = crate::log_pipeline::LogPipeline::open(&options, &of)?;
-        #[cfg(feature = "pod-logs")]
-        if let Some(log_pipeline) = log_pipeline.clone() {
-            parts.spawn_essential_infallible("log retention", log_pipeline.run(stop.clone()));
-        }
-        let agent = node_agent::AgentPlugin::new(Box::new(move || {
-            let agent = node_agent::Agent::new(of.clone(), objects.clone(), runtime.clone())?;
-            #[cfg(feature = "pod-logs")]
-            let agent = match &log_pipeline {
-                Some(log_pipeline) => log_pipeline.attach(agent),
-                None => agent,
-            };
-            let agent = agent.isolated_by(isolate.clone()).with_prober(prober.clone());
-            Ok(agent
-                .with_local_streams(tunneled.clone(), stream_handler.clone())
-                .with_volume_engine(volume_engine.clone())
-                .with_health_check(health.clone())
-                .with_readiness_check(readiness.clone())
-                .with_metrics(metrics.clone())
-                .with_metrics_at("dns", of_dns.clone())
-                .with_metrics_at("ingress", of_ingress.clone())
-                .with_metrics_at("proxy", of_proxy.clone()))
-        }))?;
-        let handle = agent.handle();
-        let ending = stop.clone();
-        parts.spawn_essential_infallible("the tunnels to the servers", async move {
-            ending.run_until_cancelled(tunnels.run()).await
-        });
-        let running = supervisor.plugin(agent).prepare(stop.clone()).map_err(Error::options)?;
-        parts.spawn_essential_infallible("the node agent", running);
+        let tasks = TaskSet::new();
+        let handle = start::start(&options, &tasks).await?;
         info!(node = options.name, address = %options.address, "node started");
-        Ok(Self { parts, handle, _lock: lock })
+        Ok(Self { tasks, handle, _lock: lock })
     }
 
     /// Waits until the node has reported that it is ready.
@@ -337,30 +119,11 @@ impl Agent {
     /// Runs until `shutdown` is canceled or a task fails. Pods keep running in either case.
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
-        self.parts.run(&shutdown, None).await.map_err(|failure| match failure {
+        self.tasks.run(&shutdown, None).await.map_err(|failure| match failure {
             Failure::Failed(error) => error,
             Failure::Ended(part) => Error::Ended(part),
             Failure::StopTimeout(_) => unreachable!("the shutdown has no time limit"),
         })
-    }
-}
-
-/// Interval between host firewall checks. The check repeats because Docker, which adds firewall rules, may
-/// start after the agent.
-const FIREWALL_CHECK: Duration = Duration::from_secs(300);
-
-/// Logs a warning, with the command to fix it, when a firewall starts blocking pod traffic.
-async fn warn_of_firewalls(needs: firewall::Needs) {
-    let mut known = Vec::new();
-    loop {
-        let needs = needs.clone();
-        let found =
-            tokio::task::spawn_blocking(move || firewall::obstacles(&needs)).await.unwrap_or_default();
-        for firewall::Blocker { firewall, command } in found.iter().filter(|one| !known.contains(*one)) {
-            warn!("the firewall of {firewall} drops pod traffic; to allow it, run: {command}");
-        }
-        known = found;
-        tokio::time::sleep(FIREWALL_CHECK).await;
     }
 }
 
