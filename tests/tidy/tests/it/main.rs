@@ -6,6 +6,7 @@ mod book;
 mod bugs;
 mod direction;
 mod errors;
+mod functions;
 mod futures;
 mod ignored;
 mod invariants;
