@@ -194,13 +194,17 @@ pub async fn serve(
         // retain that memory for the lifetime of the watch.
         Box::pin(async move {
             let mut response = chain.handle(&from, request).await;
+            let unsent = from.throttle.charge_stream();
             // Draining the body needs the connection to be read.
             drop(charge);
             drain.finish(&mut response).await;
+            if let Some(charge) = unsent {
+                response = charge.hold_until_sent(response);
+            }
             Ok::<_, Infallible>(response)
         })
     });
-    let builder = builder(Tracked { tasks: chain.lifecycle.tasks.clone(), throttle: from.throttle.clone() });
+    let builder = builder(&chain.lifecycle.tasks);
     let connection =
         builder.serve_connection_with_upgrades(TokioIo::new(from.throttle.wrap(stream)), service);
     tokio::pin!(connection);
@@ -226,22 +230,18 @@ pub async fn serve(
 }
 
 /// An executor that tracks HTTP/2 request tasks, so that shutdown waits for even canceled requests to write
-/// their audit events. It also counts them for the throttle.
+/// their audit events.
 #[derive(Clone)]
-struct Tracked {
-    tasks: TaskSet,
-    throttle: Throttle,
-}
+struct Tracked(TaskSet);
 
 impl<F: Future<Output: Send> + Send + 'static> Executor<F> for Tracked {
     fn execute(&self, request: F) {
-        let charge = self.throttle.charge_stream();
-        self.tasks.spawn("request", request.map(move |_| drop(charge)));
+        self.0.spawn("request", request.map(drop));
     }
 }
 
-fn builder(executor: Tracked) -> Builder<Tracked> {
-    let mut builder = http_client::server::builder(executor, Some(limits::HTTP2_STREAMS_MAX));
+fn builder(tasks: &TaskSet) -> Builder<Tracked> {
+    let mut builder = http_client::server::builder(Tracked(tasks.clone()), Some(limits::HTTP2_STREAMS_MAX));
     builder.http1().timer(TokioTimer::new()).header_read_timeout(limits::HEADER_TIMEOUT);
     builder
         .http2()

@@ -143,15 +143,18 @@ async fn c12_discovery_with_a_valid_token_needs_no_quorum() {
 #[tokio::test(start_paused = true)]
 async fn only_an_authenticated_client_may_leave_many_responses_unread() {
     let (server, _) = start().await;
-    for (requester, count, is_closed) in [
-        (Identity::anonymous(), 200, false),
-        (Identity::anonymous(), 500, true),
-        (Identity::new("admin", &["system:masters"]), 500, false),
+    for (requester, count, window, is_closed) in [
+        (Identity::anonymous(), 200, 0, false),
+        (Identity::anonymous(), 500, 0, true),
+        (Identity::anonymous(), 500, 1, true),
+        (Identity::anonymous(), 500, 255, false),
+        (Identity::new("admin", &["system:masters"]), 500, 0, false),
     ] {
-        let [_client, stream] = throttle::tests::flood(count, 10, false).await;
+        let [_client, stream] = throttle::tests::flood(count, 10, false, window).await;
         let mut from = Connection::local(requester);
         from.throttle = throttle::Throttle::unauthenticated();
         let serving = Box::pin(connection::serve(server.chain.clone(), stream, from));
-        assert_eq!(tokio::time::timeout(Duration::from_secs(5), serving).await.is_ok(), is_closed, "{count}");
+        let has_ended = tokio::time::timeout(Duration::from_secs(5), serving).await.is_ok();
+        assert_eq!(has_ended, is_closed, "{count} requests with a window of {window}");
     }
 }

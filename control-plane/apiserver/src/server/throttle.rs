@@ -17,14 +17,19 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use bytes::Bytes;
 use futures::task::AtomicWaker;
-use http::Request;
+use http::{Request, header};
 use http_body::Body;
+use http_body_util::BodyExt as _;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::limits::{
-    UNAUTHENTICATED_HEADER_BYTES_MAX, UNAUTHENTICATED_READ_BYTES, UNAUTHENTICATED_REQUESTS_MAX,
-    UNAUTHENTICATED_STREAMS_MAX, UNAUTHENTICATED_UPLOADS_MAX,
+use crate::{
+    limits::{
+        UNAUTHENTICATED_HEADER_BYTES_MAX, UNAUTHENTICATED_READ_BYTES, UNAUTHENTICATED_REQUESTS_MAX,
+        UNAUTHENTICATED_STREAMS_MAX, UNAUTHENTICATED_UPLOADS_MAX,
+    },
+    reply::Response,
 };
 
 /// The overhead of a header in the size of a header list (RFC 9113, section 6.5.2).
@@ -51,6 +56,12 @@ pub struct Charge {
     state: Arc<State>,
     bytes: usize,
     streams: usize,
+}
+
+/// Response data that keeps its stream counted.
+struct Unsent {
+    data: Bytes,
+    _charge: Arc<Charge>,
 }
 
 /// A stream whose reads follow a [`Throttle`].
@@ -93,7 +104,7 @@ impl Throttle {
         Some(Charge::new(state, bytes.max(UNAUTHENTICATED_HEADER_BYTES_MAX.div_ceil(concurrent_max)), 0))
     }
 
-    /// Counts an HTTP/2 stream. Hold the charge until the response has been sent.
+    /// Counts a stream whose handler has returned. See [`Charge::hold_until_sent`].
     pub(super) fn charge_stream(&self) -> Option<Charge> {
         self.active().map(|state| Charge::new(state, 0, 1))
     }
@@ -108,6 +119,27 @@ impl Charge {
         state.bytes.fetch_add(bytes, Relaxed);
         state.streams.fetch_add(streams, Relaxed);
         Self { state: Arc::clone(state), bytes, streams }
+    }
+
+    /// Attaches the charge to the response's data. Holding it in the body would not suffice: hyper buffers a
+    /// whole frame and drops the body as soon as the client's window has room for one byte.
+    pub(super) fn hold_until_sent(self, mut response: Response) -> Response {
+        if response.body().is_end_stream() {
+            return response;
+        }
+        // Mapping the frames hides the body's length.
+        if let Some(length) = response.body().size_hint().exact() {
+            response.headers_mut().entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
+        }
+        let charge = Arc::new(self);
+        let attach = move |data: Bytes| Bytes::from_owner(Unsent { data, _charge: Arc::clone(&charge) });
+        response.map(|body| body.map_frame(move |frame| frame.map_data(&attach)).boxed_unsync())
+    }
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
     }
 }
 
@@ -188,17 +220,22 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// Returns both ends of an HTTP/2 connection whose client accepts no response data, and has sent `count`
-    /// requests for `/healthz`. Each request repeats an empty header `repeats` times.
-    pub(in crate::server) async fn flood(count: u32, repeats: usize, has_body: bool) -> [DuplexStream; 2] {
+    /// Returns both ends of an HTTP/2 connection whose client accepts `window` bytes of each response, and
+    /// has sent `count` requests for `/healthz`. Each request repeats an empty header `repeats` times.
+    pub(in crate::server) async fn flood(
+        count: u32,
+        repeats: usize,
+        has_body: bool,
+        window: u8,
+    ) -> [DuplexStream; 2] {
         let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
             let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
             [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
         };
         let head = [&b"\x82\x87\x04\x08/healthz\x01\x01x\x40\x01a\x00"[..], &vec![0xbe; repeats]].concat();
         let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-        // SETTINGS with an initial window size of 0.
-        bytes.extend(frame(4, 0, 0, &[0, 4, 0, 0, 0, 0]));
+        // SETTINGS with an initial window size.
+        bytes.extend(frame(4, 0, 0, &[0, 4, 0, 0, 0, window]));
         for stream in (1..2 * count).step_by(2) {
             bytes.extend(frame(1, if has_body { 4 } else { 5 }, stream, &head));
         }
@@ -216,7 +253,7 @@ pub(super) mod tests {
             (100, 100, true, 8..=16),
         ] {
             let ([_client, server], throttle) =
-                (flood(count, repeats, has_body).await, Throttle::unauthenticated());
+                (flood(count, repeats, has_body, 0).await, Throttle::unauthenticated());
             let charges = parking_lot::Mutex::new(Vec::new());
             let service = service_fn(|request: Request<Incoming>| {
                 charges.lock().push(throttle.charge_request(&request));
