@@ -139,7 +139,7 @@ pub const STALE_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long REST discovery waits for CRDs created through other servers before it is served from memory.
 pub const DISCOVERY_WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// How long a request waits for the server to finish starting. Shorter than the 30 s client timeout.
+/// How long a request waits for the server to finish starting. Shorter than the 34 s client timeout.
 pub const START_WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// Maximum number of pod watches that nodes may resume concurrently after the server starts. This allows at
@@ -457,7 +457,7 @@ pub const AGGREGATED_CLIENTS_MAX: usize = 64;
 pub const DISCOVERY_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Timeout for an aggregated API server's response during a gRPC call. It applies separately to the headers
-/// and to the body. The total stays below 30 s, after which Kontiki's client considers this server failed.
+/// and to the body. The total stays below 34 s, after which Kontiki's client considers this server failed.
 pub const AGGREGATED_TIMEOUT: Duration = Duration::from_secs(14);
 
 /// Maximum size of an aggregated API server's response or watch event in a gRPC call: a page of 500 objects of

@@ -8,9 +8,12 @@ use retry::Policy;
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a token is cached before its file is reread.
 pub const TOKEN_FILE_AGE_MAX: Duration = Duration::from_secs(1);
-/// Timeout of a unary call. It is generous because a write may have to wait for a leader election in the
-/// store.
-pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of a unary call: the time that kube-apiserver allows a write. It outlasts a webhook that hangs for
+/// 30 s and whose failure is ignored.
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(34);
+/// Timeout for renewing a node's Lease, as in the kubelet. It leaves time to try other servers within the
+/// node's grace period.
+pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Idle time before an active connection is pinged. The client fails over from a frozen server within this
 /// interval plus [`KEEP_ALIVE_TIMEOUT`].
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);

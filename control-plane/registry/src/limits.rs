@@ -171,7 +171,7 @@ pub const ADMISSION_PLUGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default admission webhook timeout, as upstream.
 pub const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Total time for the webhooks of one admission phase, for the writes that join a node. A registration passes
-/// both phases about four times, and must finish within the client's 30 seconds.
+/// both phases about four times, and must finish within the client's 34 seconds.
 pub const RECOVERY_WEBHOOK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Conversion webhook timeout. Matches upstream's limit for calls without a deadline.
 pub const CONVERSION_TIMEOUT: Duration = Duration::from_secs(30);

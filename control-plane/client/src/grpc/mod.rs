@@ -54,7 +54,8 @@ use crate::{limits, metrics::Requests};
 
 /// A gRPC client for remote API servers. Cheap to clone.
 ///
-/// A request fails if no server is reachable, or if a server does not respond within 30 seconds.
+/// A request fails if no server is reachable, or if a server does not respond within 34 seconds (10
+/// seconds for a patch of a node's Lease).
 ///
 /// ```no_run
 /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -229,15 +230,19 @@ impl Remote {
         T: Send,
     {
         let headers = self.headers().await?;
-        let access = if repeatable == Repeatable::IfNeverSent { Access::Write } else { Access::Read };
+        let (access, timeout) = match repeatable {
+            Repeatable::Always | Repeatable::Proxied => (Access::Read, limits::CALL_TIMEOUT),
+            Repeatable::IfNeverSent => (Access::Write, limits::CALL_TIMEOUT),
+            Repeatable::Heartbeat => (Access::Write, limits::HEARTBEAT_TIMEOUT),
+        };
         let mut last = status::failover_error();
         for _ in 0..self.endpoints.len().max(2) {
             let route = self.endpoints.route(access);
             let result = tokio::select! {
                 biased;
-                result = tokio::time::timeout(limits::CALL_TIMEOUT, call(client(route.channel.clone(), headers.clone()))) => result,
+                result = tokio::time::timeout(timeout, call(client(route.channel.clone(), headers.clone()))) => result,
                 // On failover, cancel and retry only reads. The outcome of a canceled write would be unknown.
-                () = route.left.cancelled(), if repeatable != Repeatable::IfNeverSent => continue,
+                () = route.left.cancelled(), if access == Access::Read => continue,
             };
             let mut verdict = match result {
                 Ok(Ok(response)) => {
@@ -259,7 +264,7 @@ impl Remote {
                 return Err(verdict.status);
             };
             self.endpoints.failed(&route, fault);
-            if repeatable == Repeatable::IfNeverSent && !verdict.never_sent {
+            if access == Access::Write && !verdict.never_sent {
                 return Err(verdict.status);
             }
             last = verdict.status;
@@ -279,6 +284,8 @@ enum Repeatable {
     /// failover, because it comes from the aggregated API server.
     Proxied,
     IfNeverSent,
+    /// Like `IfNeverSent`, with the shorter timeout of a node's Lease renewal.
+    Heartbeat,
 }
 
 fn client(channel: Channel, headers: Option<Arc<HeaderMap>>) -> Stub {
@@ -371,7 +378,10 @@ impl Objects for Remote {
     ) -> Result<Bytes, Status> {
         let request = convert::patch(target, kind, body, options);
         let send = |mut client: Stub, request| async move { client.patch(request).await };
-        Ok(self.call("PATCH", Repeatable::IfNeverSent, request, send).await?.body)
+        let Scope { resource, namespace } = &target.scope;
+        let is_heartbeat = resource.resource == "leases" && namespace == "kube-node-lease";
+        let repeatable = if is_heartbeat { Repeatable::Heartbeat } else { Repeatable::IfNeverSent };
+        Ok(self.call("PATCH", repeatable, request, send).await?.body)
     }
 
     async fn delete(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {

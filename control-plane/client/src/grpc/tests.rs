@@ -278,6 +278,20 @@ async fn c7_write_failover_from_a_stale_server_also_moves_watches() {
     assert!(matches!(resumed.next().await, Some(Ok(api::objects::WatchEvent::Added(_)))));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_write_outlasts_a_hung_webhook_but_a_heartbeat_times_out_early() {
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = Endpoint::from_shared(format!("http://{}", silent.local_addr().unwrap())).unwrap();
+    let remote = Remote::of(Endpoints::of_channels(vec![endpoint.connect_lazy()]));
+    let leases = api::GroupVersionResource::new("coordination.k8s.io", "v1", "leases");
+    for (namespace, seconds) in [("kube-node-lease", 10), ("ns", 34)] {
+        let (lease, begun) = (Target::new(leases.clone(), namespace, "a"), tokio::time::Instant::now());
+        let result = remote.patch(&lease, PatchType::Merge, Bytes::new(), &WriteOptions::default()).await;
+        assert!(result.unwrap_err().is(Reason::Timeout));
+        assert_eq!(begun.elapsed().as_secs(), seconds);
+    }
+}
+
 #[tokio::test]
 async fn writes_and_watches_move_past_servers_that_cannot_write() {
     for refusal in [Status::unavailable("the store is out of space"), Status::timeout("the store is slow")] {
