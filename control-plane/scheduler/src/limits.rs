@@ -55,8 +55,8 @@ pub const EXTENDER_RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Maximum concurrent extender bind calls per batch.
 pub const EXTENDER_BINDINGS_MAX: usize = 16;
 /// Timeout of one plugin's PreBind for one pod. The pod's resources stay reserved on its node during that
-/// time.
-pub const PRE_BIND_TIMEOUT: Duration = Duration::from_secs(60);
+/// time. kube-scheduler has no such limit, but its own plugins wait this long for volumes and devices.
+pub const PRE_BIND_TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout for a batch of bindings. After a timeout, the scheduler learns from its pod watch which pods were
 /// bound.
 pub const BIND_TIMEOUT: Duration = Duration::from_secs(30);

@@ -75,6 +75,7 @@ impl Reserved for Scripted {
             "fails" => return Err("no luck".into()),
             "panics" => panic!("as scripted"),
             "hangs" => std::future::pending().await,
+            "slow" => tokio::time::sleep(Duration::from_secs(300)).await,
             "vanishes" => {
                 let now = client::DeleteParams::default().grace_period(0);
                 client.namespaced::<Pod>("ns").delete_with(&self.pod, &now).await?;
@@ -97,16 +98,18 @@ impl Reserved for Scripted {
 async fn a_reservation_ends_with_post_bind_or_unreserve_and_stalls_no_other_pod() {
     let (api, plugin) = Scripted::start().await;
     let begin = tokio::time::Instant::now();
-    for name in ["hangs", "fails", "panics", "vanishes", "unreservable", "plain"] {
+    for name in ["hangs", "fails", "panics", "vanishes", "unreservable", "slow", "plain"] {
         api.pod(name, json!({"containers": [{"name": "c"}]})).await;
     }
     assert_eq!(api.bound("plain").await, "n");
-    assert!(begin.elapsed() < PRE_BIND_TIMEOUT);
+    assert!(begin.elapsed() < PRE_BIND_TIMEOUT / 10);
     api.event("FailedScheduling", "running Reserve plugin \"Scripted\": none left").await;
     for why in ["no luck", "it panicked", "it timed out"] {
         api.event("FailedScheduling", &format!("running PreBind plugin \"Scripted\": {why}")).await;
     }
-    assert_eq!(plugin.calls("plain"), ["reserve n", "pre_bind", "post_bind"]);
+    for name in ["plain", "slow"] {
+        assert_eq!(plugin.calls(name), ["reserve n", "pre_bind", "post_bind"], "{name}");
+    }
     for name in ["hangs", "fails", "panics", "vanishes"] {
         assert_eq!(plugin.calls(name), ["reserve n", "pre_bind", "unreserve"], "{name}");
     }
