@@ -43,9 +43,6 @@ pub const WATCHER_BACKLOG_BYTES_MAX: usize = 2 * HISTORY_BYTES_MAX;
 pub const WATCH_STALL_PERIOD: Duration = Duration::from_secs(120);
 /// The bytes that a watch can keep beyond [`WATCH_STALL_PERIOD`], so that small watches need no timer.
 pub const WATCH_STALL_BYTES_MAX: usize = 64 * 1024;
-/// Maximum number of watchers per resource; further clients must retry. The limit is sized for 5,000 nodes
-/// that each open a watch for every ConfigMap that their pods use.
-pub const WATCHERS_MAX: usize = 500_000;
 /// Minimum number of watchers that are added between two sweeps that remove closed watchers.
 pub const WATCHERS_BETWEEN_SWEEPS_MIN: usize = 16;
 /// Number of cached objects per resource at which delta compression starts. It is not worthwhile for fewer.

@@ -210,9 +210,7 @@ impl Cache {
                 Err(floor) => return Err(too_old(revision, floor)),
             },
         };
-        let Some(queue) = state.watchers.add(selection) else {
-            return Err(Status::too_many_requests("too many watchers of this resource", 5));
-        };
+        let queue = state.watchers.add(selection);
         let snapshot = state.snapshot(reached);
         let revision = snapshot.revision;
         let snapshot = (begin == WatchStart::Present).then_some(snapshot);

@@ -71,19 +71,16 @@ pub(super) struct Watchers {
 }
 
 impl Watchers {
-    /// Adds a watcher; `None` when there are too many.
-    pub(super) fn add(&mut self, selection: &Selection) -> Option<mpsc::Receiver<Arc<Queued>>> {
+    /// Adds a watcher and returns its queue.
+    pub(super) fn add(&mut self, selection: &Selection) -> mpsc::Receiver<Arc<Queued>> {
         match self.until_sweep.checked_sub(1) {
             Some(left) => self.until_sweep = left,
             None => self.sweep(),
         }
-        if self.count >= limits::WATCHERS_MAX {
-            return None;
-        }
         let (sender, receiver) = mpsc::channel(limits::WATCHER_QUEUE_MAX);
         self.buckets.entry(Bucket::of(selection)).or_default().push(sender);
         self.count += 1;
-        Some(receiver)
+        receiver
     }
 
     /// Sends a change to every watcher that may match. A watcher with a full queue is disconnected by
