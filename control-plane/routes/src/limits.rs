@@ -38,9 +38,6 @@ pub const AUTHENTICATION_HEADERS_MAX: usize = 100;
 /// bytes.
 pub const ORIGIN_BYTES_MAX: usize = 320;
 
-/// Maximum aliases per host. Each gets a copy of all the host's rules.
-pub const ALIASES_MAX: usize = 256;
-
 /// Maximum size of a compiled regex in bytes, which allows a few thousand automaton states. The limit is low
 /// because every node compiles the regexes of all namespaces.
 pub const REGEX_BYTES_MAX: usize = 128 * 1024;

@@ -77,7 +77,7 @@ pub(super) fn resolve(sites: &mut [Site], copies: &mut Copies) {
                 continue;
             }
             let aliases = by_host.entry(main.clone()).or_default();
-            let aliases_max = limits::ALIASES_MAX.min(limits::RULES_MAX / rule_counts[main]);
+            let aliases_max = limits::RULES_MAX / rule_counts[main];
             match alias {
                 Alias::RedirectTo(_) => site.entries.push(entry),
                 Alias::Of(_) if aliases.len() >= aliases_max => {
@@ -125,7 +125,5 @@ pub(super) fn parse(value: &str) -> Option<Vec<String>> {
     let is_host =
         |name: &str| name.len() <= 253 && name.strip_prefix("*.").unwrap_or(name).split('.').all(is_label);
     let names = value.split([',', ' ', '\n']).filter(|name| !name.is_empty());
-    let names: Vec<String> =
-        names.map(|name| is_host(name).then(|| name.to_ascii_lowercase())).collect::<Option<_>>()?;
-    (names.len() <= limits::ALIASES_MAX).then_some(names)
+    names.map(|name| is_host(name).then(|| name.to_ascii_lowercase())).collect()
 }

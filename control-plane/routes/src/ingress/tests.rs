@@ -437,7 +437,7 @@ fn passwords_are_not_copied_for_each_ingress() {
 
 #[test]
 fn a_huge_path_is_not_copied_to_many_hosts() {
-    let hosts: Vec<_> = (0..limits::ALIASES_MAX).map(|number| format!("h{number}.io")).collect();
+    let hosts: Vec<_> = (0..512).map(|number| format!("h{number}.io")).collect();
     let huge = limits::RULES_MAX * limits::RULE_TEXT_BYTES / hosts.len();
     for (length, is_served) in [(1000, true), (huge, false)] {
         let path = format!("/{}", "a".repeat(length));
