@@ -225,7 +225,8 @@ impl Registry {
         across_replacement(|| verbs::list::list(&self.core, scope, options)).await
     }
 
-    /// Watches objects. The stream ends without an error if the server becomes stale.
+    /// Watches objects. The stream ends without an error if the server becomes stale, or if the watched
+    /// namespace is deleted.
     #[boxed]
     pub async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status> {
         if self.view.is_some() {

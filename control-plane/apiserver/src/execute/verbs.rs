@@ -143,6 +143,11 @@ impl Authorized<'_> {
             options.resource_version = self.registry.list(&scope, &one).await?.revision.to_string();
         }
         let events = self.registry.watch(&scope, &options).await?;
+        // Deleting a namespace ends only the watches that have started. A client can delay the start, for
+        // example with a future resource version, so check that it still has the permission.
+        if !scope.namespace.is_empty() && requester.node().is_none() {
+            Box::pin(self.authorizer().require(requester, what)).await?;
+        }
         if requester.node().is_none() || !matches!(what.resource.as_str(), "secrets" | "configmaps") {
             return Ok(events);
         }

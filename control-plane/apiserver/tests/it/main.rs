@@ -22,4 +22,5 @@ mod remote;
 mod representations;
 mod rest;
 mod type_checking;
+mod watches;
 mod webhooks;

@@ -217,6 +217,11 @@ impl Cache {
         Ok(Subscription { snapshot, past, queue, revision })
     }
 
+    /// Ends the watches of a namespace after the changes that were already applied.
+    pub(super) fn end_watches(&self, namespace: &str) {
+        self.state.lock().watchers.cut_namespace(namespace);
+    }
+
     /// Whether the history has a change in a namespace strictly between two revisions.
     pub(crate) fn has_changes(&self, namespace: &str, after: i64, before: i64) -> bool {
         self.state.lock().history.has_changes(namespace, after, before)

@@ -9,12 +9,12 @@ use std::{collections::HashMap, sync::Arc};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use parking_lot::RwLock;
-use store_client::{Change, Error, KeyRange, Kv, Revision, Watch, WatchMessage};
+use store_client::{Change, ChangeKind, Error, KeyRange, Kv, Revision, Watch, WatchMessage};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::{cache::Cache, freshness::Freshness};
-use crate::limits;
+use crate::{catalog, limits};
 
 /// Caches by key prefix.
 #[derive(Default)]
@@ -42,6 +42,13 @@ impl Caches {
 fn prefix(key: &[u8]) -> Option<&[u8]> {
     let third = key.iter().enumerate().filter(|(_, byte)| **byte == b'/').nth(3)?.0;
     Some(&key[..=third])
+}
+
+/// Returns the name of the namespace that a change deletes, if any.
+fn deleted_namespace(change: &Change) -> Option<String> {
+    let ChangeKind::Delete = change.kind else { return None };
+    let name = change.kv.key.strip_prefix(catalog::prefix("", "namespaces").as_bytes())?;
+    Some(String::from_utf8_lossy(name).into_owned())
 }
 
 /// Watches the store and publishes its progress to readers.
@@ -148,8 +155,23 @@ impl Feed {
         });
     }
 
-    /// Dispatches changes to their caches, in order. Most watch responses affect only one cache.
+    /// Applies changes, and ends the watches of each deleted namespace at exactly that revision. They receive
+    /// the deletion of its contents, but nothing from a later namespace with the same name (invariant C9).
     fn apply(&self, changes: Vec<Change>) {
+        let mut pending = Vec::with_capacity(changes.len());
+        for change in changes {
+            let deleted = deleted_namespace(&change);
+            pending.push(change);
+            if let Some(namespace) = deleted {
+                self.dispatch(std::mem::take(&mut pending));
+                self.caches.by_prefix.read().values().for_each(|cache| cache.end_watches(&namespace));
+            }
+        }
+        self.dispatch(pending);
+    }
+
+    /// Dispatches changes to their caches, in order. Most watch responses affect only one cache.
+    fn dispatch(&self, changes: Vec<Change>) {
         let mut batches: Vec<(Arc<Cache>, Vec<Change>)> = Vec::new();
         for change in changes {
             let Some(cache) = self.caches.of(&change.kv.key) else { continue };

@@ -8,7 +8,8 @@
 //!
 //! [`encryption`] sits between these components and the store, and encrypts the configured resources.
 //!
-//! This module has no kind-specific logic, except that it reads each kind's selectable fields.
+//! This module has no kind-specific logic, except that it reads each kind's selectable fields, and ends the
+//! watches of a deleted namespace.
 
 mod aspect;
 pub(crate) mod author;

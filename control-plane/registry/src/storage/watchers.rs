@@ -1,7 +1,7 @@
 //! Dispatches changes to the watchers of one resource.
 //!
-//! Watchers are bucketed by their narrowest filter, so a pod change wakes the watchers of its node, namespace
-//! and name, but not those of other nodes.
+//! Watchers are bucketed by their namespace and their narrowest filter, so a pod change wakes the watchers of
+//! its node, namespace and name, but not those of other nodes.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -20,10 +20,7 @@ enum Bucket {
     /// Watchers of all objects that receive a modification only if it changes the fields that this `Aspect`
     /// covers.
     Aspect(Aspect),
-    Namespace(String),
-    /// A namespace (empty for all) and a name. The name alone is too broad, since every namespace has a
-    /// `kube-root-ca.crt`.
-    Name(String, String),
+    Name(String),
     Node(String),
 }
 
@@ -33,12 +30,9 @@ impl Bucket {
             return Self::Aspect(aspect);
         }
         if let Some(name) = selection.required("metadata.name") {
-            return Self::Name(selection.namespace.clone(), name.to_owned());
+            return Self::Name(name.to_owned());
         }
-        if let Some(node) = selection.required(NODE_NAME) {
-            return Self::Node(node.to_owned());
-        }
-        if selection.namespace.is_empty() { Self::All } else { Self::Namespace(selection.namespace.clone()) }
+        selection.required(NODE_NAME).map_or(Self::All, |node| Self::Node(node.to_owned()))
     }
 }
 
@@ -58,10 +52,13 @@ impl Queued {
     }
 }
 
+type Buckets = HashMap<Bucket, Vec<mpsc::Sender<Arc<Queued>>>>;
+
 /// The event queues of a resource's watchers.
 #[derive(Debug, Default)]
 pub(super) struct Watchers {
-    buckets: HashMap<Bucket, Vec<mpsc::Sender<Arc<Queued>>>>,
+    /// Watchers of all namespaces, or of a cluster-scoped resource, have the empty key.
+    by_namespace: HashMap<String, Buckets>,
     /// The queued changes and their sizes, starting with the oldest unread one.
     backlog: VecDeque<(Weak<Queued>, usize)>,
     backlog_bytes: usize,
@@ -78,7 +75,8 @@ impl Watchers {
             None => self.sweep(),
         }
         let (sender, receiver) = mpsc::channel(limits::WATCHER_QUEUE_MAX);
-        self.buckets.entry(Bucket::of(selection)).or_default().push(sender);
+        let buckets = self.by_namespace.entry(selection.namespace.clone()).or_default();
+        buckets.entry(Bucket::of(selection)).or_default().push(sender);
         self.count += 1;
         receiver
     }
@@ -89,29 +87,10 @@ impl Watchers {
         if self.count == 0 {
             return;
         }
-        let (object, queued) = (&change.object, &Arc::new(Queued(Mutex::new(Some(Arc::clone(change))))));
-        self.notify_bucket(&Bucket::All, queued);
-        for aspect in Aspect::ALL {
-            let differs = |before: &Arc<Encoded>| aspect.differs(&before.json.bytes(), &object.json.bytes());
-            let bucket = Bucket::Aspect(aspect);
-            if self.buckets.contains_key(&bucket)
-                && (change.deleted || change.before.as_ref().is_none_or(differs))
-            {
-                self.notify_bucket(&bucket, queued);
-            }
-        }
-        if !object.namespace.is_empty() {
-            self.notify_bucket(&Bucket::Namespace(object.namespace.clone()), queued);
-            self.notify_bucket(&Bucket::Name(object.namespace.clone(), object.name.clone()), queued);
-        }
-        self.notify_bucket(&Bucket::Name(String::new(), object.name.clone()), queued);
-        let before = change.before.as_deref().and_then(node);
-        let after = node(object);
-        if let Some(node) = after {
-            self.notify_bucket(&Bucket::Node(node.to_owned()), queued);
-        }
-        if let Some(node) = before.filter(|before| after != Some(before)) {
-            self.notify_bucket(&Bucket::Node(node.to_owned()), queued);
+        let queued = &Arc::new(Queued(Mutex::new(Some(Arc::clone(change)))));
+        self.notify_namespace("", change, queued);
+        if !change.object.namespace.is_empty() {
+            self.notify_namespace(&change.object.namespace, change, queued);
         }
         if Arc::strong_count(queued) > 1 {
             self.backlog.push_back((Arc::downgrade(queued), change.bytes()));
@@ -133,24 +112,49 @@ impl Watchers {
         }
     }
 
-    fn notify_bucket(&mut self, bucket: &Bucket, change: &Arc<Queued>) {
-        let Some(senders) = self.buckets.get_mut(bucket) else { return };
-        let before = senders.len();
-        senders.retain(|sender| sender.try_send(Arc::clone(change)).is_ok());
-        self.count -= before - senders.len();
-        if senders.is_empty() {
-            self.buckets.remove(bucket);
+    fn notify_namespace(&mut self, namespace: &str, change: &Change, queued: &Arc<Queued>) {
+        let Some(buckets) = self.by_namespace.get_mut(namespace) else { return };
+        let (object, before) = (&*change.object, change.before.as_deref());
+        let aspects = Aspect::ALL.map(|aspect| {
+            let differs = |before: &Encoded| aspect.differs(&before.json.bytes(), &object.json.bytes());
+            let bucket = Bucket::Aspect(aspect);
+            (buckets.contains_key(&bucket) && (change.deleted || before.is_none_or(differs)))
+                .then_some(bucket)
+        });
+        let nodes = [node(object), before.and_then(node).filter(|old| node(object) != Some(*old))];
+        let affected = [Bucket::All, Bucket::Name(object.name.clone())]
+            .into_iter()
+            .chain(aspects.into_iter().flatten())
+            .chain(nodes.into_iter().flatten().map(|node| Bucket::Node(node.to_owned())));
+        for bucket in affected {
+            let Some(senders) = buckets.get_mut(&bucket) else { continue };
+            let count = senders.len();
+            senders.retain(|sender| sender.try_send(Arc::clone(queued)).is_ok());
+            self.count -= count - senders.len();
+            if senders.is_empty() {
+                buckets.remove(&bucket);
+            }
         }
     }
 
     /// Removes closed watchers.
     fn sweep(&mut self) {
-        for senders in self.buckets.values_mut() {
-            senders.retain(|sender| !sender.is_closed());
-        }
-        self.buckets.retain(|_, senders| !senders.is_empty());
-        self.count = self.buckets.values().map(Vec::len).sum();
+        self.by_namespace.retain(|_, buckets| {
+            buckets.retain(|_, senders| {
+                senders.retain(|sender| !sender.is_closed());
+                !senders.is_empty()
+            });
+            !buckets.is_empty()
+        });
+        self.count = self.by_namespace.values().flat_map(HashMap::values).map(Vec::len).sum();
         self.until_sweep = limits::WATCHERS_BETWEEN_SWEEPS_MIN.max(self.count / 16);
+    }
+
+    /// Disconnects the watchers of one namespace. They still receive the changes in their queues.
+    pub(super) fn cut_namespace(&mut self, namespace: &str) {
+        if let Some(buckets) = self.by_namespace.remove(namespace) {
+            self.count -= buckets.values().map(Vec::len).sum::<usize>();
+        }
     }
 
     /// Disconnects all watchers, because the history that they depend on was lost.
