@@ -1,6 +1,9 @@
 //! Finds and derives kubeconfigs, and connects to the API as a kubeconfig's user.
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use api::objects::Scope;
 use async_recursion::async_recursion as boxed;
@@ -37,6 +40,8 @@ const VOLUME_OPERATIONS: &str = "/apis/kontiki.io/v1alpha1/volumeoperations";
 pub enum Error {
     #[error("no kubeconfig was found: pass --kubeconfig, or set KUBECONFIG")]
     NotFound,
+    #[error("{0} and {1} select different clusters: pass --kubeconfig, or set KUBECONFIG")]
+    Ambiguous(PathBuf, PathBuf),
     #[error("cannot use the kubeconfig")]
     Invalid(#[from] KubeconfigError),
     #[error("cannot use the kubeconfig")]
@@ -80,19 +85,43 @@ pub struct Api {
 
 /// Reads the kubeconfig at `path` or, if that is unset, the one of the first [target](target::candidates) that
 /// has a kubeconfig.
+///
+/// Refuses to prefer the installed kubeconfig to one for another cluster. The user may expect the cluster that
+/// `kubectl` shows, and commands such as `rollback` would change this machine's instead.
 pub fn find(path: Option<&Path>) -> Result<Kubeconfig, Error> {
+    let mut files = Vec::new();
     for target in target::candidates(path, None) {
-        let file = match target {
-            Target::Kubeconfig(file) => return Ok(Kubeconfig::read_from(file)?),
+        match target {
+            Target::Kubeconfig(file) if path.is_some() => return Ok(Kubeconfig::read_from(file)?),
             Target::KubeconfigVariable => return Kubeconfig::from_env()?.ok_or(Error::NotFound),
-            Target::Directory(dir) => dir.join("kubeconfig"),
-            Target::Machine => target::KUBECONFIG.into(),
-        };
-        if file.exists() {
-            return Ok(Kubeconfig::read_from(file)?);
+            Target::Kubeconfig(file) => files.push(file),
+            Target::Directory(dir) => files.push(dir.join("kubeconfig")),
+            Target::Machine => files.push(target::KUBECONFIG.into()),
         }
     }
-    Err(Error::NotFound)
+    read_first(files, Path::new(target::KUBECONFIG))
+}
+
+/// Reads the first of `files` that exists. If that is `installed`, the next one must have the same cluster CA.
+fn read_first(files: Vec<PathBuf>, installed: &Path) -> Result<Kubeconfig, Error> {
+    let mut files = files.into_iter().filter(|file| file.exists());
+    let first = files.next().ok_or(Error::NotFound)?;
+    let kubeconfig = Kubeconfig::read_from(&first)?;
+    if first.as_path() == installed
+        && let Some(next) = files.next()
+        && current_ca(&Kubeconfig::read_from(&next)?) != current_ca(&kubeconfig)
+    {
+        return Err(Error::Ambiguous(first, next));
+    }
+    Ok(kubeconfig)
+}
+
+/// Returns the embedded CA certificates of the current context's cluster.
+fn current_ca(kubeconfig: &Kubeconfig) -> Option<&str> {
+    let current = kubeconfig.current_context.as_ref()?;
+    let context = kubeconfig.contexts.iter().find(|named| named.name == *current)?.context.as_ref()?;
+    let cluster = kubeconfig.clusters.iter().find(|named| named.name == context.cluster)?;
+    cluster.cluster.as_ref()?.certificate_authority_data.as_deref()
 }
 
 impl Api {
@@ -253,4 +282,29 @@ pub fn at_point_in_time(kubeconfig: &Kubeconfig, at: PointInTime) -> Result<Valu
 pub fn address_at(url: &str, at: PointInTime) -> String {
     let server = url.split_once(past::PREFIX).map_or(url, |(server, _)| server);
     format!("{}{}{at}", server.trim_end_matches('/'), past::PREFIX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_installed_kubeconfig_does_not_hide_another_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, ca) in [("installed", "YQ=="), ("copy", "YQ=="), ("other", "Yg==")] {
+            let kubeconfig = json!({
+                "current-context": name,
+                "contexts": [{"name": name, "context": {"cluster": "a", "user": "a"}}],
+                "clusters": [{"name": "a", "cluster": {"certificate-authority-data": ca}}],
+            });
+            std::fs::write(dir.path().join(name), kubeconfig.to_string()).unwrap();
+        }
+        let read = |names: &[&str]| {
+            let files = names.iter().map(|name| dir.path().join(name)).collect();
+            read_first(files, &dir.path().join("installed")).map(|found| found.current_context.unwrap())
+        };
+        assert_eq!(read(&["installed", "missing", "copy"]).unwrap(), "installed");
+        assert_eq!(read(&["missing", "other", "installed"]).unwrap(), "other");
+        assert!(matches!(read(&["installed", "missing", "other"]), Err(Error::Ambiguous(..))));
+    }
 }
