@@ -54,3 +54,14 @@ pub const INGRESS_CONTROLLER: &str = "kontiki.io/ingress";
 
 /// The GatewayClass controller name for Gateways served by node agents.
 pub const GATEWAY_CONTROLLER: &str = "kontiki.io/gateway";
+
+/// Returns the name that Kubernetes, Go and OCI images use for this machine's architecture.
+pub fn architecture() -> &'static str {
+    match std::env::consts::ARCH {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        "x86" => "386",
+        "powerpc64" => "ppc64le",
+        other => other,
+    }
+}

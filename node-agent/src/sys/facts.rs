@@ -70,7 +70,7 @@ impl Facts {
             boot_id: line("/proc/sys/kernel/random/boot_id"),
             kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
             os_image: os_image(),
-            architecture: go_architecture(std::env::consts::ARCH).to_owned(),
+            architecture: api::architecture().to_owned(),
             apparmor: line("/sys/module/apparmor/parameters/enabled") == "Y",
         }
     }
@@ -167,19 +167,9 @@ fn os_image() -> String {
     value.map_or_else(|| "Linux".to_owned(), |v| v.trim_matches('"').to_owned())
 }
 
-fn go_architecture(rust: &str) -> &str {
-    match rust {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        "x86" => "386",
-        "powerpc64" => "ppc64le",
-        other => other,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{cpu_nanos, go_architecture, meminfo};
+    use super::{cpu_nanos, meminfo};
 
     #[test]
     fn meminfo_is_kibibytes() {
@@ -191,10 +181,5 @@ mod tests {
     #[test]
     fn processor_time_leaves_out_idle_and_wait() {
         assert_eq!(cpu_nanos("cpu  1 2 3 100 100 4 5 6 0 0\n"), 21 * 10_000_000);
-    }
-
-    #[test]
-    fn architectures_use_go_names() {
-        assert_eq!(go_architecture("x86_64"), "amd64");
     }
 }

@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::bail;
 use clap::{ArgGroup, Args};
-use host::upgrade::{Candidate, own_architecture};
+use host::upgrade::Candidate;
 use kontiki::program;
 use operations::upgrade::{Administrator, Goal, Phase, Progress, Proposal, Spec};
 use store_ctl::Table;
@@ -59,7 +59,7 @@ impl Upgrade {
                 print_status(cluster.status().await?);
                 return Ok(());
             } else if let Some(file) = file {
-                let proposal = cluster.propose(own_architecture(), &skip).await?;
+                let proposal = cluster.propose(api::architecture(), &skip).await?;
                 let binary = Candidate::check(&file, timeout.as_secs()).await?;
                 print_plan(&proposal, &binary.spec);
                 if dry_run {

@@ -179,16 +179,8 @@ fn version(served: api::KubernetesVersion) -> serde_json::Value {
         "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "none",
         "compiler": "rustc",
-        "platform": format!("{}/{}", std::env::consts::OS, platform()),
+        "platform": format!("{}/{}", std::env::consts::OS, api::architecture()),
     })
-}
-
-fn platform() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }
 
 fn metrics(handler: &Handler, catalog: &registry::Catalog) -> Response {

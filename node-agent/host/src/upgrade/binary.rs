@@ -143,8 +143,8 @@ pub(super) async fn preflight(
         .map_err(failed("change the mode of", path))?;
     let mut header = Vec::new();
     File::open(path).and_then(|file| file.take(20).read_to_end(&mut header)).map_err(failed("read", path))?;
-    if let Some(other) = architecture(&header).filter(|other| *other != own_architecture()) {
-        return Err(Error::Architecture { binary: other, machine: own_architecture() });
+    if let Some(other) = architecture(&header).filter(|other| *other != api::architecture()) {
+        return Err(Error::Architecture { binary: other, machine: api::architecture() });
     }
     let (version, running) = (version(path).await?, version(installed).await?);
     // Reject downgrades, because an old release with known vulnerabilities still has a valid signature.
@@ -183,15 +183,6 @@ async fn output(path: &Path, arguments: &[&str]) -> Result<String, Error> {
         return Err(Error::Command { command: name(), status: ended.status, stderr });
     }
     Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
-}
-
-/// Returns the Kubernetes name for this machine's architecture.
-pub fn own_architecture() -> &'static str {
-    match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }
 
 /// Reads the architecture from an ELF header. Other files can only be checked by running them.
@@ -254,7 +245,7 @@ mod tests {
     fn the_architecture_is_read_from_the_elf_header() {
         let mut header = [0; 20];
         File::open("/proc/self/exe").unwrap().read_exact(&mut header).unwrap();
-        assert_eq!(architecture(&header), Some(own_architecture()));
+        assert_eq!(architecture(&header), Some(api::architecture()));
         header[18] = 183;
         assert_eq!(architecture(&header), Some("arm64"));
         assert_eq!(architecture(&header[..10]), None);

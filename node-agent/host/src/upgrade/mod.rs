@@ -20,7 +20,6 @@ pub mod signature;
 
 use std::{io, path::PathBuf, process::ExitStatus};
 
-pub use binary::own_architecture;
 pub use candidate::Candidate;
 pub use participant::participate;
 pub use record::binary_to_start;

@@ -53,13 +53,7 @@ pub struct Platform {
 impl Platform {
     /// Returns this machine's platform.
     pub fn current() -> Self {
-        let architecture = match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            "x86" => "386",
-            other => other,
-        };
-        Self { architecture: architecture.into(), os: "linux".into() }
+        Self { architecture: api::architecture().into(), os: "linux".into() }
     }
 
     /// Whether this platform matches the local machine.
