@@ -6,6 +6,8 @@
 
 use std::{cmp::Ordering, fmt, str::FromStr};
 
+use serde_json::Value;
+
 const NANO: i128 = 1_000_000_000;
 /// The maximum value in nano-units. Upstream caps quantities at 2^63-1 whole units.
 const MAX: i128 = i64::MAX as i128 * NANO;
@@ -163,6 +165,15 @@ fn scale(suffix: &str) -> Option<(Scale, Format)> {
             let power: i32 = power.strip_prefix('+').unwrap_or(power).parse().ok()?;
             (-30..=30).contains(&power).then_some((Scale::Ten(power), Format::Exponent))
         }
+    }
+}
+
+/// Parses a quantity from a JSON string or number.
+pub fn from_json(value: &Value) -> Option<Quantity> {
+    match value {
+        Value::String(text) => text.parse().ok(),
+        Value::Number(number) => number.to_string().parse().ok(),
+        Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
     }
 }
 

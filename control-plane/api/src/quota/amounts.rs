@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use crate::quantity::Quantity;
+use crate::quantity::{Quantity, from_json};
 
 /// Quantities by resource name, like upstream's `ResourceList`. A missing name is distinct from zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -15,7 +15,7 @@ impl Amounts {
     /// matters.
     pub fn read(map: Option<&Value>) -> Self {
         let entries = map.and_then(Value::as_object).into_iter().flatten();
-        Self(entries.filter_map(|(name, value)| Some((name.clone(), read(value)?))).collect())
+        Self(entries.filter_map(|(name, value)| Some((name.clone(), from_json(value)?))).collect())
     }
 
     /// Converts the amounts to a JSON map.
@@ -109,13 +109,5 @@ impl std::fmt::Display for Amounts {
             write!(f, "{comma}{name}={amount}")?;
         }
         Ok(())
-    }
-}
-
-fn read(value: &Value) -> Option<Quantity> {
-    match value {
-        Value::String(text) => text.parse().ok(),
-        Value::Number(number) => number.to_string().parse().ok(),
-        Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
     }
 }

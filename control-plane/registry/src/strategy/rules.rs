@@ -3,8 +3,8 @@
 
 use std::net::IpAddr;
 
-pub(crate) use api::pointer::text;
 use api::{GroupVersionKind, names, pointer::Pointer as _, quantity::Quantity, status::Cause};
+pub(crate) use api::{pointer::text, quantity::from_json as quantity};
 use serde_json::Value;
 
 use super::NameRule;
@@ -402,15 +402,6 @@ pub(crate) fn quantities(path: &str, map: Option<&Value>, causes: &mut Vec<Cause
             Some(_) => {}
             None => causes.push(Cause::invalid(at, value, &api::quantity::Invalid.to_string())),
         }
-    }
-}
-
-/// Parses a quantity from a JSON string or number.
-pub(crate) fn quantity(value: &Value) -> Option<Quantity> {
-    match value {
-        Value::String(text) => text.parse().ok(),
-        Value::Number(number) => number.to_string().parse().ok(),
-        Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
     }
 }
 
