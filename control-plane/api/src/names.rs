@@ -126,6 +126,19 @@ fn errors(checks: [(bool, &'static str); 2]) -> Vec<&'static str> {
     checks.into_iter().filter(|(has_failed, _)| *has_failed).map(|(_, fault)| fault).collect()
 }
 
+/// Normalizes a sysctl name to dot notation. If the first separator is a slash, slashes and dots are swapped.
+pub fn sysctl_name(name: &str) -> String {
+    if name.find(['.', '/']).is_some_and(|at| name[at..].starts_with('/')) {
+        let swap = |c| match c {
+            '/' => '.',
+            '.' => '/',
+            other => other,
+        };
+        return name.chars().map(swap).collect();
+    }
+    name.to_owned()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -87,7 +87,7 @@ pub fn check_pod(pod: &Pod, node: Node<'_>) -> Result<(), Rejection> {
     let (host_network, host_ipc) = (spec::host_network(pod), spec.host_ipc.unwrap_or(false));
     let sysctls = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
     for sysctl in sysctls {
-        check_sysctl(&sysctl_name(&sysctl.name), node.sysctls, host_network, host_ipc)?;
+        check_sysctl(&api::names::sysctl_name(&sysctl.name), node.sysctls, host_network, host_ipc)?;
     }
     Ok(())
 }
@@ -119,19 +119,6 @@ fn is_blocked_by_pressure(pod: &Pod, pressure: &BTreeSet<Pressure>) -> bool {
 fn needs_apparmor(pod: &Pod) -> bool {
     let mut profiles = spec::containers(pod).filter_map(|(_, c)| security::apparmor_profile(pod, c));
     profiles.any(|profile| profile.type_ != "Unconfined")
-}
-
-/// Normalizes a sysctl name to dot notation. If the first separator is a slash, slashes and dots are swapped.
-pub fn sysctl_name(name: &str) -> String {
-    if name.find(['.', '/']).is_some_and(|at| name[at..].starts_with('/')) {
-        let swap = |c| match c {
-            '/' => '.',
-            '.' => '/',
-            other => other,
-        };
-        return name.chars().map(swap).collect();
-    }
-    name.to_owned()
 }
 
 fn check_sysctl(name: &str, allowed: &[String], host_network: bool, host_ipc: bool) -> Result<(), Rejection> {

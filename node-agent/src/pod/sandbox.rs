@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{admission, dns, hosts, resources, security};
+use super::{dns, hosts, resources, security};
 use crate::{
     cri::{labels, v1},
     options::Options,
@@ -80,5 +80,5 @@ fn port_mappings(pod: &Pod) -> Vec<v1::PortMapping> {
 fn sysctls(pod: &Pod) -> HashMap<String, String> {
     let context = spec::of(pod).security_context.as_ref();
     let list = context.into_iter().flat_map(|c| c.sysctls.iter().flatten());
-    list.map(|s| (admission::sysctl_name(&s.name), s.value.clone())).collect()
+    list.map(|s| (api::names::sysctl_name(&s.name), s.value.clone())).collect()
 }

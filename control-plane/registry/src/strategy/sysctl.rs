@@ -41,7 +41,7 @@ pub(super) fn validate(path: &str, spec: &Value, causes: &mut Vec<Cause>) {
         } else if !names.insert(name) {
             causes.push(Cause::duplicate(path.clone(), &bad_value));
         }
-        let dotted = normalize_name(name);
+        let dotted = api::names::sysctl_name(name);
         if shares("hostNetwork") && dotted.starts_with("net.") {
             causes.push(Cause::invalid(path, &bad_value, "may not be specified when 'hostNetwork' is true"));
         } else if shares("hostIPC") && (IPC.contains(&dotted.as_str()) || dotted.starts_with("fs.mqueue.")) {
@@ -59,19 +59,6 @@ fn is_name(name: &str) -> bool {
         edge(word.bytes().next()) && edge(word.bytes().next_back()) && word.bytes().all(inner)
     };
     name.len() <= NAME_BYTES_MAX && name.split(['.', '/']).all(is_word)
-}
-
-/// Normalizes a name to dot separators. If the first separator is a slash, dots are part of a segment.
-fn normalize_name(name: &str) -> String {
-    if name.find(['.', '/']).is_none_or(|at| name.as_bytes()[at] == b'.') {
-        return name.to_owned();
-    }
-    let swapped = name.chars().map(|c| match c {
-        '.' => '/',
-        '/' => '.',
-        other => other,
-    });
-    swapped.collect()
 }
 
 #[cfg(test)]
