@@ -5,6 +5,8 @@ use std::{fmt, net::SocketAddr};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use crate::volumes::annotation;
+
 /// Node Lease annotation set by the controller: the neighbors to probe, as comma-separated
 /// `name=address:port` entries.
 pub const ASSIGNED: &str = "kontiki.io/neighbors";
@@ -39,9 +41,4 @@ pub fn assigned(lease: &ObjectMeta) -> Vec<Neighbor> {
         Some(Neighbor { name: name.to_owned(), address: address.parse().ok()? })
     };
     annotation(lease, ASSIGNED).unwrap_or_default().split(',').take(COUNT).filter_map(parse).collect()
-}
-
-/// The value of an annotation.
-pub fn annotation<'a>(meta: &'a ObjectMeta, name: &str) -> Option<&'a str> {
-    meta.annotations.as_ref()?.get(name).map(String::as_str)
 }

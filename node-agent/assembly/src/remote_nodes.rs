@@ -260,7 +260,7 @@ async fn publish(
     let Some(node) = node else { return Ok(()) };
     let name = client::refs::name(&*node);
     let key = status.as_ref().and_then(|status| status.public_key.as_deref());
-    if client::neighbors::annotation(&node.metadata, PUBLIC_KEY) != key {
+    if client::volumes::annotation(&node.metadata, PUBLIC_KEY) != key {
         client.all::<Node>().merge(name, &json!({"metadata": {"annotations": {PUBLIC_KEY: key}}})).await?;
     }
     if let Some(condition) = condition(&node, status.as_ref()) {

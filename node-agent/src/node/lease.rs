@@ -4,7 +4,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{
     error::chain,
-    neighbors::{HEARTBEAT_REQUESTED, UNREACHABLE, annotation},
+    neighbors::{HEARTBEAT_REQUESTED, UNREACHABLE},
+    volumes::annotation,
 };
 use k8s_openapi::{
     api::{

@@ -106,7 +106,7 @@ pub(crate) fn start(context: &Context, options: &Options) {
     let notifier = wakeup.clone();
     controller.leases.on_change(move |change| {
         let [old, new] = [&change.old, &change.new]
-            .map(|lease| neighbors::annotation(&lease.as_ref()?.metadata, neighbors::UNREACHABLE));
+            .map(|lease| client::volumes::annotation(&lease.as_ref()?.metadata, neighbors::UNREACHABLE));
         if old != new && refs::namespace(&**change.object()) == LEASES {
             notifier.notify_one();
         }

@@ -9,11 +9,12 @@ use client::{
     driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
+    nodes::is_ready,
     refs,
 };
 use k8s_openapi::api::core::v1::Node;
 
-use super::{affected_node, health};
+use super::affected_node;
 use crate::{
     limits,
     pods::{self, BY_NODE, Pod},
@@ -64,10 +65,6 @@ fn needs_pass(node: &Node, change: &Change<Pod>) -> bool {
     let pod = change.object();
     let was_missed = || pods::is_ready(pod) && refs::revision(&pod.metadata) < refs::revision(&node.metadata);
     !is_ready(node) && (affected_node(change).is_some() || was_missed())
-}
-
-fn is_ready(node: &Node) -> bool {
-    health::readiness(node) == "True"
 }
 
 #[async_trait]

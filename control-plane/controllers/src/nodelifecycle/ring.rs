@@ -32,8 +32,8 @@ pub(super) struct Member<'a> {
 
 impl<'a> Member<'a> {
     pub(super) fn of(node: &'a Node, lease: &'a Lease) -> Option<Self> {
-        let unreachable = neighbors::annotation(&lease.metadata, neighbors::UNREACHABLE)?;
-        let assigned = neighbors::annotation(&lease.metadata, neighbors::ASSIGNED).unwrap_or_default();
+        let unreachable = client::volumes::annotation(&lease.metadata, neighbors::UNREACHABLE)?;
+        let assigned = client::volumes::annotation(&lease.metadata, neighbors::ASSIGNED).unwrap_or_default();
         let (name, status) = (refs::name(node), node.status.as_ref()?);
         let ip = status.addresses.iter().flatten().find(|a| a.type_ == "InternalIP")?.address.parse().ok()?;
         let endpoint = status.daemon_endpoints.as_ref().and_then(|all| all.kubelet_endpoint.as_ref());

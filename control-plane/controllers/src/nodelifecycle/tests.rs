@@ -146,11 +146,11 @@ impl Cluster {
         let assigned = neighbors::assigned(&lease.metadata).into_iter().map(|neighbor| neighbor.name);
         let report = assigned.filter(is_missed).collect::<Vec<_>>().join(",");
         let request =
-            neighbors::annotation(&node.metadata, neighbors::HEARTBEAT_REQUESTED).map(str::to_owned);
+            client::volumes::annotation(&node.metadata, neighbors::HEARTBEAT_REQUESTED).map(str::to_owned);
         let now = Timestamp::from_second(i64::try_from(self.second).unwrap()).unwrap();
         if (self.second + at).is_multiple_of(10)
             || request != self.acknowledged[at]
-            || neighbors::annotation(&lease.metadata, neighbors::UNREACHABLE) != Some(report.as_str())
+            || client::volumes::annotation(&lease.metadata, neighbors::UNREACHABLE) != Some(report.as_str())
         {
             let annotations = json!({neighbors::UNREACHABLE: report});
             let patch =

@@ -9,9 +9,9 @@ use async_trait::async_trait;
 use client::{
     Client, Error, clock,
     driver::{After, Reconcile},
-    neighbors::annotation,
     protected::MEMBER_HEARTBEATS,
     refs,
+    volumes::annotation,
 };
 use k8s_openapi::api::{
     coordination::v1::Lease,

@@ -1,5 +1,6 @@
 //! Rules for claims whose local volume is not protected by a backup.
 
+use api::meta::annotation;
 use serde_json::Value;
 
 use super::Context;
@@ -23,8 +24,4 @@ pub(super) fn missing(claim: &Value, context: &Context<'_>) -> Option<String> {
 
 fn read(context: &Context<'_>, kind: Kind, name: &Value) -> Option<Value> {
     api::json::trusted::from_slice(&context.objects.get(kind, "", text(name))?.json.bytes()).ok()
-}
-
-fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
-    object["metadata"]["annotations"][key].as_str()
 }
