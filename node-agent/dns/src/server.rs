@@ -110,12 +110,7 @@ impl Server {
         }
     }
 
-    /// Whether the initial snapshot has arrived. Until then, queries for cluster names get SERVFAIL.
-    pub fn is_complete(&self) -> bool {
-        self.handler.table.borrow().is_complete
-    }
-
-    /// Waits for the [initial snapshot](Self::is_complete).
+    /// Waits for the initial snapshot. Until then, queries for cluster names get SERVFAIL.
     #[boxed]
     pub async fn wait_complete(&self) {
         // The sender lives in `self`, so this cannot fail.
