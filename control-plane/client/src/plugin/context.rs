@@ -141,11 +141,6 @@ impl Context {
         self.spawn_periodic(period, Box::new(move || call().boxed()));
     }
 
-    /// Completes when the leader can write again after an outage, so that failed work can be retried.
-    pub fn recovered(&self) -> impl Future<Output = ()> + Send + '_ {
-        self.recovered.notified()
-    }
-
     /// Exports a metric as `PLUGIN_name` until the plugin stops or is restarted. Register each name only once
     /// per plugin start.
     pub fn register_metric(&self, name: &str, help: &str, metric: impl Metric) {
