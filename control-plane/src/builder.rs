@@ -31,7 +31,7 @@ use crate::{
     start::{
         self, Plan,
         mode::Mode,
-        progress::{Deadline, Progress, Startup, Timeout},
+        progress::{Deadline, Progress, Timeout},
     },
 };
 
@@ -312,12 +312,12 @@ impl Builder {
         peer_listener: Option<TcpListener>,
         deadline: Deadline,
     ) -> Result<ControlPlane, Error> {
-        let progress = Progress::default();
-        let startup = Startup { tasks: TaskSet::new(), progress: progress.clone() };
-        let spawning = progress.log_during(self.spawn_with(peer_listener, &startup));
+        // The tasks outlive a failed start, so that those already spawned can be stopped.
+        let (tasks, progress) = (TaskSet::new(), Progress::default());
+        let spawning = progress.log_during(self.spawn_with(peer_listener, &tasks, &progress));
         let spawned = deadline.enforce(&progress, Box::pin(spawning)).await;
         if spawned.is_err()
-            && let Err(error) = startup.tasks.shut_down(Some(crate::limits::STOP_TIMEOUT)).await
+            && let Err(error) = tasks.shut_down(Some(crate::limits::STOP_TIMEOUT)).await
         {
             tracing::warn!(?error, "the server did not stop cleanly after a failed start");
         }
@@ -328,7 +328,8 @@ impl Builder {
     async fn spawn_with(
         mut self,
         peer_listener: Option<TcpListener>,
-        startup: &Startup,
+        tasks: &TaskSet<Error>,
+        progress: &Progress,
     ) -> Result<ControlPlane, Error> {
         let in_memory = matches!(self.storage, Some(Storage::Memory));
         let mode = Mode::select(in_memory, self.host.clone(), self.sandbox.take())?;
@@ -352,37 +353,27 @@ impl Builder {
         let profiles = scheduling.iter().flat_map(|scheduling| scheduling.profiles.clone()).collect();
         let mut built_in = built_in::plugins(&options, &pki, rotating_ca, scheduling)?;
         built_in.retain(|ours| self.plugins.iter().all(|theirs| theirs.name() != ours.name()));
-        let Self {
-            plugins,
-            default_certificate,
-            #[cfg(feature = "rocksdb")]
-            backups,
-            replicas,
-            serving_certificate,
-            authenticator,
-            before_serving,
-            ..
-        } = self.plugins(built_in);
+        self.plugins.extend(built_in);
         let plan = Plan {
             options,
             mode,
             start,
             pki,
             ca,
-            default_certificate,
+            default_certificate: self.default_certificate,
             peer_listener,
             crds,
-            plugins,
+            plugins: self.plugins,
             profiles,
             admission,
             #[cfg(feature = "rocksdb")]
-            backups,
-            replicas,
-            serving_certificate,
-            authenticator,
-            before_serving,
+            backups: self.backups,
+            replicas: self.replicas,
+            serving_certificate: self.serving_certificate,
+            authenticator: self.authenticator,
+            before_serving: self.before_serving,
         };
-        start::start(plan, startup).await
+        start::start(plan, tasks, progress).await
     }
 
     /// Returns the options with the builder's overrides applied.
@@ -446,7 +437,10 @@ impl Builder {
                 "a restore into {dir} is incomplete: run `kontiki restore` again"
             )));
         }
-        let joined = self.join_replicas(options.operations()).await?;
+        let joined = match &self.replicas {
+            Some(replicas) => replicas.prepare(options.operations()).await?,
+            None => options.operations(),
+        };
         let joined = join::server::prepare(joined, invitation).await?;
         let mut options = options.joined_as(joined);
         for listen in [&mut options.listen].into_iter().chain(&mut options.console_listen) {

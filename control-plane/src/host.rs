@@ -4,8 +4,6 @@ use std::{io, net::SocketAddr};
 
 use apiserver::Transport;
 use futures::future::BoxFuture;
-#[cfg(feature = "rocksdb")]
-use operations::backup::probe::Dialer;
 use operations::presence::Connect;
 use tokio::net::TcpStream;
 
@@ -18,13 +16,6 @@ pub struct Host {
     pub store: store::Dependencies,
     /// Connects to another API server to probe its liveness. `ConnectionRefused` means that it has exited.
     pub connect: Connect,
-}
-
-#[cfg(feature = "rocksdb")]
-impl Host {
-    pub(crate) fn dialer(&self) -> Dialer {
-        Dialer::Hosted { connect: self.connect, dial: self.store.raft.dial }
-    }
 }
 
 /// The [`Connect`] implementation that opens real TCP connections.

@@ -13,10 +13,7 @@ use operations::files::read;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    Error,
-    plugins::{built_in, scheduling},
-};
+use crate::{Error, plugins::scheduling};
 
 /// Connection and identity options of a standalone scheduler or controller process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -115,13 +112,15 @@ pub async fn controllers(options: Options, stop: CancellationToken) -> Result<()
         };
         Ok(Connection::new(Arc::new(objects)))
     });
-    let ca = String::from_utf8_lossy(&read(&options.ca)?).into_owned();
     let shared = &options.cluster;
     let settings = controllers::Options {
         external_cloud_provider: options.cloud_provider.is_some(),
         node_eviction: shared.node_eviction,
         local_volume_grace_seconds: shared.local_volume_grace_s,
-        ..built_in::controller_options(shared.cluster_cidr, shared.node_grace_s, ca)
+        cluster_cidrs: shared.cluster_cidr.iter().collect(),
+        node_grace_seconds: shared.node_grace_s,
+        root_ca: String::from_utf8_lossy(&read(&options.ca)?).into_owned(),
+        ..controllers::Options::default()
     };
     let all = controllers::all(settings).map_err(Error::options)?;
     supervisor.plugins(all).run(stop).await.map_err(Error::options)

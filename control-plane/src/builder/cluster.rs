@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 
 #[cfg(feature = "rocksdb")]
 use async_recursion::async_recursion as boxed;
-use operations::ServerOptions;
 #[cfg(feature = "rocksdb")]
 use operations::{
     backup::{self, restore::Member},
@@ -66,13 +65,6 @@ impl Builder {
             ));
         }
         Ok(())
-    }
-
-    pub(super) async fn join_replicas(&self, options: ServerOptions) -> Result<ServerOptions, Error> {
-        match &self.replicas {
-            Some(replicas) => Ok(replicas.prepare(options).await?),
-            None => Ok(options),
-        }
     }
 
     pub(super) fn has_store_on_disk(&self, options: &Options) -> bool {

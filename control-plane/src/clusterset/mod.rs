@@ -51,7 +51,7 @@ impl multicluster::Server for Server {
         plugins: Vec<Arc<dyn Plugin>>,
         stop: CancellationToken,
     ) -> Result<BoxFuture<'static, ()>, PluginError> {
-        let (running, report) = plugins::supervise(plugins, &self.api, self.hosting.clone(), stop)?;
+        let (running, report) = plugins::host(plugins, &self.api, self.hosting.clone(), stop)?;
         *self.health.0.lock() = report.monitor;
         let health = self.health.clone();
         Ok(Box::pin(async move {

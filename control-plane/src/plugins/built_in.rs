@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use api::Cidrs;
 use client::Plugin;
 use operations::pki::Pki;
 use registry::Apis;
@@ -50,7 +49,10 @@ pub(crate) fn plugins(
             built_in_ingress: !options.disable.contains(&Component::Ingress),
             node_eviction: options.node_eviction,
             local_volume_grace_seconds: options.local_volume_grace_s,
-            ..controller_options(options.cluster_cidr, options.node_grace_s, pki.ca().to_owned())
+            cluster_cidrs: options.cluster_cidr.iter().collect(),
+            node_grace_seconds: options.node_grace_s,
+            root_ca: pki.ca().to_owned(),
+            ..controllers::Options::default()
         };
         let all = if is_generic { controllers::generic(settings) } else { controllers::all(settings) };
         let mut selected = select(all.map_err(Error::options)?, &options.enabled_controllers)?;
@@ -61,15 +63,6 @@ pub(crate) fn plugins(
         plugins.push(Arc::new(operations::manifests::Manifests::new(directory.clone())));
     }
     Ok(plugins)
-}
-
-pub(crate) fn controller_options(cluster: Cidrs, node_grace_s: u64, ca: String) -> controllers::Options {
-    controllers::Options {
-        cluster_cidrs: cluster.iter().collect(),
-        node_grace_seconds: node_grace_s,
-        root_ca: ca,
-        ..controllers::Options::default()
-    }
 }
 
 /// Returns the controllers enabled by `list`, which uses the syntax of upstream's `--controllers` flag.

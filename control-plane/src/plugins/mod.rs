@@ -43,22 +43,9 @@ pub(crate) struct Hosting {
     pub(crate) has_own_threads: bool,
 }
 
-/// Returns a future that runs the plugins until `stop` is canceled. Dropping the future terminates the
-/// plugins' tasks and threads.
+/// Returns a future that runs the plugins until `stop` is canceled, and their metrics and health report.
+/// Dropping the future terminates the plugins' tasks and threads.
 pub(crate) fn host(
-    plugins: Vec<Arc<dyn Plugin>>,
-    api: &apiserver::Handle,
-    hosting: Hosting,
-    stop: CancellationToken,
-) -> Result<BoxFuture<'static, ()>, Error> {
-    let (running, report) = supervise(plugins, api, hosting, stop)?;
-    api.add_report(Arc::new(report));
-    Ok(running)
-}
-
-/// Like `host`, for plugins that start and stop dynamically. Returns their metrics and health report instead
-/// of registering it with the API server.
-pub(crate) fn supervise(
     plugins: Vec<Arc<dyn Plugin>>,
     api: &apiserver::Handle,
     hosting: Hosting,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::TryFutureExt as _;
-use operations::backup::{self, service::Service};
+use operations::backup::{self, probe::Dialer, service::Service};
 use registry::Registry;
 use tasks::TaskSet;
 
@@ -19,7 +19,10 @@ pub(super) async fn start(
 ) -> Result<Option<Arc<Service>>, Error> {
     let Some(store) = backend.on_disk(&plan.mode) else { return Ok(None) };
     let (stop, this) = (tasks.stop_signal(), plan.options.operations());
-    let dialer = if let Mode::Hosted(host) = &plan.mode { Some(host.dialer()) } else { None };
+    let dialer = match &plan.mode {
+        Mode::Hosted(host) => Some(Dialer::Hosted { connect: host.connect, dial: host.store.raft.dial }),
+        Mode::Persistent | Mode::InMemory | Mode::Fixture(_) => None,
+    };
     Box::pin(backup::fence::check(&this, store, dialer.clone())).await?;
     let watching = backup::fence::watch(this.clone(), store.clone(), dialer, stop.clone());
     tasks.spawn_essential("the check for a restored cluster", watching.map_err(Error::from));

@@ -45,7 +45,7 @@ use tracing::{info, warn};
 
 use self::{
     mode::Mode,
-    progress::{StartStage, Startup},
+    progress::{Progress, StartStage},
     storage::Backend,
 };
 use crate::{
@@ -98,8 +98,12 @@ struct Wiring<'a> {
 }
 
 #[boxed]
-pub(crate) async fn start(mut plan: Plan, startup: &Startup) -> Result<ControlPlane, Error> {
-    let (Startup { tasks, progress }, this) = (startup, plan.options.operations());
+pub(crate) async fn start(
+    mut plan: Plan,
+    tasks: &TaskSet<Error>,
+    progress: &Progress,
+) -> Result<ControlPlane, Error> {
+    let this = plan.options.operations();
     progress.enter(StartStage::Store);
     let (backend, version) = storage::start(&mut plan, tasks).await?;
     #[cfg(feature = "rocksdb")]
@@ -224,7 +228,8 @@ impl Wiring<'_> {
             warn!("plugins are disabled: this server runs no scheduler or controllers");
             plugins.clear();
         }
-        let running = plugins::host(plugins, &self.api, self.hosting(), self.stop())?;
+        let (running, report) = plugins::host(plugins, &self.api, self.hosting(), self.stop())?;
+        self.api.add_report(Arc::new(report));
         // Plugins wait for bootstrap if they may need the CRDs. In a generic control plane (one without pods
         // or nodes), they must also wait for the check that the store holds no objects of unserved kinds.
         let must_wait = has_crds || self.plan.options.apis != registry::Apis::Kubernetes;

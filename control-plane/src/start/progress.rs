@@ -4,7 +4,6 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tasks::TaskSet;
 use tokio::time::Instant;
 
 use crate::{
@@ -39,12 +38,6 @@ impl fmt::Display for StartStage {
             Self::Api => "the API server to load its caches from the store",
         })
     }
-}
-
-/// State that outlives a failed startup, so that the tasks already spawned can be stopped.
-pub(crate) struct Startup {
-    pub(crate) tasks: TaskSet<crate::Error>,
-    pub(crate) progress: Progress,
 }
 
 /// A server's current startup stage.
