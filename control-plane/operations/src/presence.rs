@@ -49,7 +49,7 @@ pub struct Presence {
     address: SocketAddr,
     annotations: Value,
     settings: Settings,
-    rotating_ca: Option<watch::Receiver<String>>,
+    rotating_ca: watch::Receiver<String>,
     member: Option<store::Handle>,
     connect: Connect,
     renewed: Option<Instant>,
@@ -61,40 +61,33 @@ pub struct Presence {
 }
 
 impl Presence {
-    /// Creates the publisher for the server reachable at `address`.
+    /// Creates the publisher for the server reachable at `address`. It republishes the cluster CA when it is
+    /// rotated, and publishes the replication lag of the other members while `member` is the leader.
     pub fn new(
         registry: Registry,
         options: &ServerOptions,
-        ca: &str,
+        rotating_ca: watch::Receiver<String>,
+        member: Option<store::Handle>,
         address: SocketAddr,
         connect: Connect,
     ) -> Self {
         let certified: Vec<String> =
             certificates::api_addresses(options).iter().map(ToString::to_string).collect();
+        let settings = Settings::new(options, &rotating_ca.borrow(), address);
         Self {
             registry,
             name: options.name.clone(),
             address,
             annotations: json!({"kontiki.io/address": address.to_string(), CERTIFIED_ADDRESSES: certified.join(",")}),
-            settings: Settings::new(options, ca, address),
+            settings,
             connect,
-            rotating_ca: None,
-            member: None,
+            rotating_ca,
+            member,
             renewed: None,
             revision: 0,
             renewals: Renewals::default(),
             is_published: false,
         }
-    }
-
-    /// Also publishes the replication lag of the other members while `member` is the leader.
-    pub fn reporting(self, member: Option<store::Handle>) -> Self {
-        Self { member, ..self }
-    }
-
-    /// Republishes the cluster CA when it is rotated.
-    pub fn following(self, ca: watch::Receiver<String>) -> Self {
-        Self { rotating_ca: Some(ca), ..self }
     }
 
     /// Keeps our Lease and the published addresses up to date until shutdown.
@@ -121,8 +114,8 @@ impl Presence {
             self.renewed = Some(Instant::now());
         }
         let live = self.live().await?;
-        if let Some(ca) = self.rotating_ca.as_mut().filter(|ca| ca.has_changed().unwrap_or(false)) {
-            self.settings.ca.clone_from(&ca.borrow_and_update());
+        if self.rotating_ca.has_changed().unwrap_or(false) {
+            self.settings.ca.clone_from(&self.rotating_ca.borrow_and_update());
             self.is_published = false;
         }
         if !self.is_published || live != self.settings.servers {

@@ -34,9 +34,8 @@ pub(super) fn spawn(
     let (registry, api) = (wiring.registry.clone(), wiring.api.clone());
     let (stop, is_bootstrapped) = (wiring.stop(), wiring.is_bootstrapped.clone());
     let advertised = SocketAddr::new(options.advertise, wiring.shared_port());
-    let presence = Presence::new(registry.clone(), this, plan.pki.ca(), advertised, plan.mode.connect())
-        .following(rotating_ca)
-        .reporting(store.clone());
+    let connect = plan.mode.connect();
+    let presence = Presence::new(registry.clone(), this, rotating_ca, store.clone(), advertised, connect);
     let dns_address =
         (!options.disable.contains(&Component::Dns)).then(|| ranges::dns_address(options.service_cidr));
     let new_replica = plan.replicas.clone().zip(store.clone());
