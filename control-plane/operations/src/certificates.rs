@@ -7,7 +7,6 @@ use std::{
 
 use apiserver::pki::Issued;
 use store_client::remote::{self, RemoteKv};
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
@@ -118,19 +117,11 @@ impl CertificateRole {
     }
 }
 
-/// Renews the server's certificates until `stop` is canceled. The store member reloads its own files.
-pub async fn renew(
-    options: ServerOptions,
-    api: apiserver::Handle,
-    store: Option<RemoteKv>,
-    stop: CancellationToken,
-) {
+/// Renews the server's certificates. The store member reloads its own files. Never returns.
+pub async fn renew(options: ServerOptions, api: apiserver::Handle, store: Option<RemoteKv>) {
     let mut all = CertificateRole::by(&options).map(|role| (role, false));
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(RENEWAL_CHECK) => {}
-        }
+        tokio::time::sleep(RENEWAL_CHECK).await;
         for (role, is_new) in &mut all {
             let role = *role;
             let mut renewed = || -> Result<bool, Box<dyn std::error::Error>> {

@@ -72,6 +72,6 @@ pub(super) fn serve_volumes(
     let placement = Arc::new(super::volume_placement::VolumePlacement { profiles: profiles.clone() });
     let (controller, announcing) =
         volume_backups::serve(&wiring.api, backups.options(), &wiring.this, placement, has_location);
-    wiring.run_until_stopped("the backup location", announcing);
+    wiring.tasks.spawn_endless("the backup location", announcing);
     options.controllers.then(|| Arc::new(controller) as Arc<dyn client::Plugin>)
 }

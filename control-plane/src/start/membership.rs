@@ -32,7 +32,7 @@ pub(super) fn follow_rotation(wiring: &Wiring<'_>, server: &apiserver::Server) -
                 published_ca.send_replace(pki.ca().to_owned());
             }),
         };
-        tasks.spawn_essential_infallible("key rotation", rotator.serve(server).follow(wiring.stop()));
+        tasks.spawn_endless("key rotation", rotator.serve(server).follow());
     }
     rotating_ca
 }
@@ -59,7 +59,7 @@ pub(super) fn serve(wiring: &Wiring<'_>, server: &apiserver::Server) -> Option<A
         Arc::new(upgrade::Controller { members: Box::new(members.clone()) }) as Arc<dyn Plugin>
     });
     if plan.mode.is_persistent() {
-        wiring.run_until_stopped("the peer URL", join::peer_url::maintain(members, address.port()).boxed());
+        tasks.spawn_endless("the peer URL", join::peer_url::maintain(members, address.port()).boxed());
     }
     controller
 }

@@ -123,8 +123,7 @@ pub(crate) async fn start(
         None => None,
     };
     let tidied = registry.clone();
-    let tidying = stop.clone().run_until_cancelled_owned(async move { tidied.evict_past_views().await });
-    tasks.spawn_essential_infallible("history maintenance", tidying);
+    tasks.spawn_endless("history maintenance", async move { tidied.evict_past_views().await });
 
     // The API server is bound here, but runs only after the parts below have added their endpoints.
     let server = bind(&plan, &backend, &registry).await?;
@@ -200,16 +199,15 @@ impl Wiring<'_> {
     fn hold_virtual_ip(&self) {
         let (Some(ip), Some(store)) = (self.plan.options.virtual_ip, self.backend.member()) else { return };
         let probing = virtual_ip::probe(SocketAddr::new(ip, self.address.port()), store.clone());
-        self.run_until_stopped("the virtual IP probe", probing);
+        self.tasks.spawn_endless("the virtual IP probe", probing);
         let holding = virtual_ip::run(ip, store.clone(), self.api.clone(), self.stop());
         self.tasks.spawn_essential_infallible("the virtual IP", holding);
     }
 
     fn renew_certificates(&self) {
         if !self.plan.mode.is_in_memory() {
-            let remote = self.backend.remote();
-            let renewing = certificates::renew(self.this.clone(), self.api.clone(), remote, self.stop());
-            self.tasks.spawn_essential_infallible("certificate renewal", renewing);
+            let renewing = certificates::renew(self.this.clone(), self.api.clone(), self.backend.remote());
+            self.tasks.spawn_endless("certificate renewal", renewing);
         }
     }
 
@@ -265,11 +263,6 @@ impl Wiring<'_> {
     /// Waits until the server is bootstrapped or stopped.
     fn bootstrapped(&self) -> impl Future<Output = Option<()>> + Send + use<> {
         self.stop().run_until_cancelled_owned(self.is_bootstrapped.clone().cancelled_owned())
-    }
-
-    /// Spawns an essential task that does not observe the stop signal itself.
-    fn run_until_stopped(&self, name: &'static str, task: impl Future<Output: Send> + Send + 'static) {
-        self.tasks.spawn_essential_infallible(name, self.stop().run_until_cancelled_owned(task));
     }
 
     fn stop(&self) -> CancellationToken {

@@ -6,7 +6,6 @@ use api::Status;
 use futures::StreamExt as _;
 use retry::Policy;
 use store_client::{KeyRange, Kv, Revision, Watch};
-use tokio_util::sync::CancellationToken;
 use tracing::{debug, error, info};
 
 use super::{
@@ -22,18 +21,15 @@ const RETRY: Policy = retry::REQUEST.up_to(Duration::from_secs(2));
 const SETTLING: Duration = Duration::from_secs(11);
 
 impl Rotator {
-    /// Applies rotation phases until `stop` is canceled.
-    pub async fn follow(self: Arc<Self>, stop: CancellationToken) {
-        let work = async {
-            let (mut last_failure, mut backoff) = (String::new(), RETRY.backoff());
-            loop {
-                if let Err(why) = Box::pin(self.watch(&mut last_failure)).await {
-                    debug!(%why, "cannot watch the key rotation state");
-                }
-                backoff.wait().await;
+    /// Applies rotation phases. Never returns.
+    pub async fn follow(self: Arc<Self>) {
+        let (mut last_failure, mut backoff) = (String::new(), RETRY.backoff());
+        loop {
+            if let Err(why) = Box::pin(self.watch(&mut last_failure)).await {
+                debug!(%why, "cannot watch the key rotation state");
             }
-        };
-        stop.run_until_cancelled(work).await;
+            backoff.wait().await;
+        }
     }
 
     /// Watches the rotation state and applies each phase. Returns when the watch or a phase fails.

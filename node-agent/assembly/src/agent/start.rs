@@ -77,7 +77,7 @@ pub(super) async fn start(options: &Options, tasks: &TaskSet<Error>) -> Result<n
     let dns_feed = node.start_dns().await?;
     let remote_nodes = node.connect_other_clusters();
     node.start_service_proxy(&remote_nodes).await?;
-    node.run_until_stopped("the firewall check", warn_of_firewalls(options.firewall()));
+    node.tasks.spawn_endless("the firewall check", warn_of_firewalls(options.firewall()));
     node.start_load_balancers();
     let policies = node.enforce_policies().await?;
     let ingress_metrics = node.start_ingress(&remote_nodes, policies.clone()).await?;
@@ -149,14 +149,14 @@ impl Wiring<'_> {
         let dns = dns.await.map_err(Error::Dns)?;
         self.tasks.spawn_essential("cluster DNS", dns.map_err(Error::Dns));
         let maintaining = async move { redirect.maintain(address, &outages).await };
-        self.run_until_stopped("the cluster DNS rules", maintaining);
+        self.tasks.spawn_endless("the cluster DNS rules", maintaining);
         Ok(Some(feed))
     }
 
     fn connect_other_clusters(&self) -> Arc<RemoteNodes> {
         let remote_nodes = RemoteNodes::new(self.options);
         let (remote, client, informers) = (remote_nodes.clone(), self.client(), self.informers.clone());
-        self.run_until_stopped("the tunnel to other clusters", async move {
+        self.tasks.spawn_endless("the tunnel to other clusters", async move {
             Box::pin(remote.run(&client, &informers)).await;
         });
         remote_nodes
@@ -234,7 +234,7 @@ impl Wiring<'_> {
     fn publish_network_settings(&self, public_key: Option<String>) {
         let (name, is_built_in) = (self.options.name.clone(), self.options.has_built_in_network());
         let (client, informers) = (self.client(), self.informers.clone());
-        self.run_until_stopped("network settings", async move {
+        self.tasks.spawn_endless("network settings", async move {
             Box::pin(peers::publish(&name, public_key.as_deref(), is_built_in, &client, &informers)).await;
         });
     }
@@ -242,7 +242,7 @@ impl Wiring<'_> {
     fn maintain_routes(&self, network: Arc<PodNetwork>) {
         let (name, informers, outages) =
             (self.options.name.clone(), self.informers.clone(), self.health.outages());
-        self.run_until_stopped("routes", async move {
+        self.tasks.spawn_endless("routes", async move {
             tokio::join!(peers::follow(&name, &network, &informers), network.maintain(&outages))
         });
     }
@@ -310,7 +310,7 @@ impl Wiring<'_> {
                 .with_metrics_at("proxy", proxy_metrics.clone()))
         }))?;
         let handle = agent.handle();
-        self.run_until_stopped("the tunnels to the servers", async move { tunnels.run().await });
+        self.tasks.spawn_endless("the tunnels to the servers", async move { tunnels.run().await });
         let running = supervisor.plugin(agent).prepare(self.stop()).map_err(Error::options)?;
         self.tasks.spawn_essential_infallible("the node agent", running);
         Ok(handle)
@@ -322,11 +322,6 @@ impl Wiring<'_> {
 
     fn client(&self) -> Client {
         Client::new(self.objects.clone())
-    }
-
-    /// Spawns an essential task that does not observe the stop signal itself.
-    fn run_until_stopped(&self, name: &'static str, task: impl Future<Output: Send> + Send + 'static) {
-        self.tasks.spawn_essential_infallible(name, self.stop().run_until_cancelled_owned(task));
     }
 
     fn stop(&self) -> CancellationToken {

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`spawn`] | Its [`Task`] handle is dropped |
 //! | [`TaskSet::spawn_essential`] | It observes the set's stop signal. If it exits earlier, the service stops |
+//! | [`TaskSet::spawn_endless`] | The set is stopped. If it exits earlier, the service stops |
 //! | [`TaskSet::spawn`] | It finishes. A graceful shutdown waits for it |
 //! | [`TaskSet::spawn_until_stopped`] | It finishes, or the set is stopped |
 //! | [`run_to_completion`] | It finishes, even if the caller that awaits it is canceled |

@@ -136,6 +136,11 @@ impl<E: Send + 'static> TaskSet<E> {
         self.spawn_boxed(name, task.map(|_| Ok(())).boxed());
     }
 
+    /// Like [`spawn_essential`](Self::spawn_essential), for an endless task that the stop signal interrupts.
+    pub fn spawn_endless(&self, name: &'static str, task: impl Future<Output: Send> + Send + 'static) {
+        self.spawn_essential_infallible(name, self.0.stop.clone().run_until_cancelled_owned(task));
+    }
+
     fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, Result<(), E>>) {
         let exit = Exit { name, failure: Some(Failure::Ended(name)), exits: Arc::clone(&self.0.exits) };
         let task = self.spawn_owned(name, task.map(|result| exit.record(result)));
