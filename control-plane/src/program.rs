@@ -2,7 +2,6 @@
 
 use std::{
     future::Future,
-    io,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -11,7 +10,7 @@ use operations::files;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
 use store::stderr;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::FmtSpan;
@@ -116,21 +115,14 @@ pub fn print_error(text: &str) {
 
 /// Runs a future on a multi-threaded runtime.
 pub fn block_on<T>(future: impl Future<Output = T>) -> Result<T, Error> {
-    run_on(
-        Builder::new_multi_thread().enable_all().thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE).build(),
-        future,
-    )
+    let runtime =
+        Builder::new_multi_thread().enable_all().thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE).build();
+    Ok(store::run_to_completion(runtime.map_err(Error::Runtime)?, future))
 }
 
 /// Runs a future on a runtime tuned for a store member.
 pub fn block_on_store<T>(future: impl Future<Output = T>) -> Result<T, Error> {
-    run_on(store::runtime(), future)
-}
-
-fn run_on<T>(runtime: io::Result<Runtime>, future: impl Future<Output = T>) -> Result<T, Error> {
-    let done = store::run_to_completion(runtime.map_err(Error::Runtime)?, future);
-    stderr::flush();
-    Ok(done)
+    Ok(store::run_to_completion(store::runtime().map_err(Error::Runtime)?, future))
 }
 
 /// Raises the open file limit to the hard limit and returns it. `None` means unlimited. Each connection needs

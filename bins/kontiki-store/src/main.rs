@@ -51,10 +51,7 @@ enum Action {
 
 fn main() -> ExitCode {
     match start() {
-        Ok(()) => {
-            stderr::flush();
-            ExitCode::SUCCESS
-        }
+        Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             stderr::write_message(&format!("Error: {error:#}\n"));
             error

@@ -56,7 +56,8 @@ pub(crate) fn has_subprocesses() -> bool {
 fn run_ingress_proxy(settings: &[u8], start_log: fn()) -> io::Result<()> {
     let proxy = ingress::process::Child::enter(settings)?;
     start_log();
-    run_on(Builder::new_multi_thread(), async { proxy.run(shutdown_token()?).await })
+    let runtime = Builder::new_multi_thread().enable_all().build()?;
+    store::run_to_completion(runtime, async { proxy.run(shutdown_token()?).await })
 }
 
 fn run_cluster_dns(settings: &[u8], start_log: fn()) -> io::Result<()> {
@@ -64,11 +65,6 @@ fn run_cluster_dns(settings: &[u8], start_log: fn()) -> io::Result<()> {
     start_log();
     // A single thread can answer the DNS queries of all pods on a node, and costs less per query than a
     // multi-threaded runtime.
-    run_on(Builder::new_current_thread(), async { dns.run(shutdown_token()?).await })
-}
-
-fn run_on(mut runtime: Builder, serving: impl Future<Output = io::Result<()>>) -> io::Result<()> {
-    let served = store::run_to_completion(runtime.enable_all().build()?, serving);
-    stderr::flush();
-    served
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    store::run_to_completion(runtime, async { dns.run(shutdown_token()?).await })
 }

@@ -30,11 +30,12 @@ pub fn runtime() -> io::Result<Runtime> {
     builder.enable_all().event_interval(RUNTIME_EVENT_INTERVAL).build()
 }
 
-/// Runs a future to completion, then shuts down the runtime.
+/// Runs a future to completion, then shuts down the runtime and flushes the log.
 pub fn run_to_completion<T>(runtime: Runtime, program: impl Future<Output = T>) -> T {
     let ended = runtime.block_on(program);
     // A thread stuck on a hung disk, such as the backup disk, must not keep the process alive.
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+    super::stderr::flush();
     ended
 }
 
