@@ -41,6 +41,25 @@ pub(crate) fn read_text(path: &Path) -> Result<String, FileError> {
     fs::read_to_string(path).map_err(failed("read", path))
 }
 
+/// Reads a text file, if it exists.
+pub(crate) fn read_optional(path: &Path) -> Result<Option<String>, FileError> {
+    match read_text(path) {
+        Err(why) if why.source.kind() == io::ErrorKind::NotFound => Ok(None),
+        text => text.map(Some),
+    }
+}
+
+/// Reads a text file. Returns an empty string if it does not exist.
+pub(crate) fn read_or_empty(path: &Path) -> Result<String, FileError> {
+    Ok(read_optional(path)?.unwrap_or_default())
+}
+
+/// Reads a JSON file, if it exists.
+pub(crate) fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>, FileError> {
+    let parsed = read_optional(path)?.map(|text| api::json::from_str(&text)).transpose();
+    parsed.map_err(|why| failed("parse", path)(why.into()))
+}
+
 /// Removes a file if it exists.
 pub fn remove(path: &Path) -> Result<(), FileError> {
     match fs::remove_file(path) {

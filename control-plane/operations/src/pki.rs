@@ -35,7 +35,7 @@ use client::grpc::ClientTls;
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject as _};
 
 use crate::{
-    files::{FileError, read_text, write_private},
+    files::{FileError, read_or_empty, read_text, write_private},
     limits::CROSS_CERTIFICATES_MAX,
 };
 
@@ -121,10 +121,10 @@ impl Pki {
             authority: Arc::new(Authority::load(&dir.join("ca.crt"), &dir.join("ca.key"))?),
             store: Arc::new(Authority::load(&Self::store_ca_path(dir), &dir.join("store-ca.key"))?),
             signing_key,
-            trusted: read_optional(&dir.join("ca.crt"))?,
-            store_trusted: read_optional(&Self::store_ca_path(dir))?,
-            cross: read_optional(&dir.join("ca-cross.crt"))?,
-            accepted_keys: read_optional(&dir.join("sa-accepted.key"))?,
+            trusted: read_or_empty(&dir.join("ca.crt"))?,
+            store_trusted: read_or_empty(&Self::store_ca_path(dir))?,
+            cross: read_or_empty(&dir.join("ca-cross.crt"))?,
+            accepted_keys: read_or_empty(&dir.join("sa-accepted.key"))?,
         })
     }
 
@@ -287,14 +287,6 @@ pub(crate) fn with_cross_certificates(leaf: &str, cross: &str) -> String {
         }
     }
     chain
-}
-
-/// Reads a text file. Returns an empty string if it does not exist.
-pub(crate) fn read_optional(path: &Path) -> Result<String, FileError> {
-    match std::fs::read_to_string(path) {
-        Err(why) if why.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
-        read => read.map_err(|source| FileError { action: "read", path: path.to_owned(), source }),
-    }
 }
 
 /// Creates a kubeconfig for a client certificate, with one context per server. The first is the current

@@ -39,7 +39,6 @@ pub(crate) mod tests;
 pub mod volumes;
 
 use std::{
-    fs, io,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -52,11 +51,11 @@ pub use location::{Entry, FREE_BYTES_MIN, ID, Location, check_mounted};
 pub use recovery::{open_source, restore_into};
 pub use remote::is_remote;
 pub use s3::S3Error;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 pub(crate) use socket::now;
 pub use socket::{is_served, save_snapshot};
 
-use crate::files::failed;
+use crate::files::read_json;
 
 const STATE: &str = "backup-state";
 const STATUS: &str = "status.json";
@@ -177,22 +176,12 @@ impl Status {
 /// Reads the last recorded backup status, or `None` if backups were never enabled. The server need not be
 /// running.
 pub fn status(data_dir: &Path) -> Result<Option<Status>, Error> {
-    read_json(&data_dir.join(STATE).join(STATUS))
+    Ok(read_json(&data_dir.join(STATE).join(STATUS))?)
 }
 
 /// Reads the configuration that the server in `data_dir` recorded at its last start.
 pub fn source(data_dir: &Path) -> Result<Source, Error> {
     read_json(&data_dir.join(STATE).join(SOURCE))?.ok_or_else(|| Error::NoServer(data_dir.to_owned()))
-}
-
-fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
-    match fs::read(path) {
-        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => {
-            let parsed = read.and_then(|text| Ok(api::json::from_slice(&text)?));
-            Ok(Some(parsed.map_err(failed("read", path))?))
-        }
-    }
 }
 
 /// Encodes bytes as lowercase hexadecimal digits.

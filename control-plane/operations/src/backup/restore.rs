@@ -240,7 +240,7 @@ pub fn check_quorum_is_lost(data_dir: &Path, force: bool) -> Result<(), Error> {
     fence::check_marker(data_dir)?;
     let source = super::source(data_dir)?;
     let mut urls: Vec<String> =
-        super::read_json(&crate::lineage::store_layout(data_dir).known_peers())?.unwrap_or_default();
+        crate::files::read_json(&crate::lineage::store_layout(data_dir).known_peers())?.unwrap_or_default();
     if urls.is_empty() {
         return Err(Error::OnlyServer);
     }
@@ -399,11 +399,7 @@ fn bump(revision: i64, made_unix_ms: u64, now_unix_ms: u64) -> i64 {
 /// Whether the store was restored from a backup, and [`clean_up`] has not finished yet.
 #[cfg(feature = "multicluster")]
 pub(super) fn is_from_backup(data_dir: &Path) -> Result<bool, crate::files::FileError> {
-    let marker = data_dir.join("store").join(MARKER);
-    match fs::read_to_string(&marker) {
-        Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(false),
-        read => Ok(read.map_err(failed("read", marker))? == FROM_BACKUP),
-    }
+    Ok(crate::files::read_or_empty(&data_dir.join("store").join(MARKER))? == FROM_BACKUP)
 }
 
 /// Deletes the old servers' Leases at the first start on a restored store. After a restore from a backup,

@@ -1,5 +1,7 @@
 //! In-process backup and restore tests.
 
+use std::fs;
+
 use k8s_openapi::api::{
     admissionregistration::v1::ValidatingWebhookConfiguration,
     coordination::v1::Lease,

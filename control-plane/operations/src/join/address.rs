@@ -15,8 +15,8 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use tracing::{error, info};
 
-use super::{Error, read_json};
-use crate::files::write_json;
+use super::Error;
+use crate::files::{read_json, write_json};
 
 const FILE: &str = "address.json";
 /// Interval between address checks. A change takes effect after two consecutive checks detect it.

@@ -58,12 +58,12 @@ impl Announcement {
         use apiserver::pki::{endorsed, is_issued_by};
 
         use super::{
-            Error, read,
+            Error,
             signing::{self, Usage},
         };
-        use crate::files::write_private;
+        use crate::files::{read_or_empty, write_private};
 
-        let current = read(&options.ca)?.unwrap_or_default();
+        let current = read_or_empty(&options.ca)?;
         if self.trusted != current {
             let Some(trusted) = endorsed(&self.trusted, &current, &self.cross) else {
                 return Err(Error::UnendorsedCa);
@@ -82,10 +82,10 @@ impl Announcement {
                 break;
             }
             let path = usage.files(options).0;
-            if !is_issued_by(&read(path)?.unwrap_or_default(), &self.signer) {
+            if !is_issued_by(&read_or_empty(path)?, &self.signer) {
                 usage.renew(options).await?;
             }
-            let certificate = read(path)?.unwrap_or_default();
+            let certificate = read_or_empty(path)?;
             if !is_issued_by(&certificate, &self.signer) {
                 return Err(Error::WrongIssuer);
             }

@@ -9,8 +9,11 @@ use client::error::chain;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-use super::{SERVER_PORT, read_json};
-use crate::{ServerOptions, files::write_json};
+use super::SERVER_PORT;
+use crate::{
+    ServerOptions,
+    files::{read_json, write_json},
+};
 
 const FILE: &str = "endpoint.json";
 

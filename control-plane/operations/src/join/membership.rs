@@ -14,10 +14,15 @@ use tonic::{Code, service::Routes};
 use tracing::info;
 
 use super::{
-    Error, read,
+    Error,
     server::{ServerSummary, Servers},
 };
-use crate::{Peer, ServerOptions, files::write_private, pki::Pki, presence};
+use crate::{
+    Peer, ServerOptions,
+    files::{read_optional, write_private},
+    pki::Pki,
+    presence,
+};
 
 /// Connect timeout when probing a server's previous peer URL.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -172,7 +177,7 @@ impl Members {
         peers.push(Peer { name: name.to_owned(), url: peer_url.to_owned() });
         let mut keys = BTreeMap::new();
         for file in Pki::FILES {
-            let text = read(&self.options.pki_dir.join(file)).map_err(Status::internal)?;
+            let text = read_optional(&self.options.pki_dir.join(file)).map_err(Status::internal)?;
             keys.extend(text.map(|text| (file.to_owned(), text)));
         }
         let has_own_encryption = self.options.has_own_encryption;

@@ -36,17 +36,12 @@ pub(crate) mod tests;
 mod token;
 pub mod tokens;
 
-use std::path::Path;
-
 pub use admin::Admin;
 pub use cluster_info::Settings;
 pub use error::Error;
 pub use invitation::Invitation;
 pub use local_server::LocalServer;
-use serde::de::DeserializeOwned;
 pub use token::Token;
-
-use crate::files::FileError;
 
 /// Default API port of `kontiki server`.
 pub const SERVER_PORT: u16 = api::listeners::API_SERVER.port;
@@ -61,18 +56,4 @@ pub fn hostname() -> String {
         name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '.' { c } else { '-' }).collect();
     let name = name.trim_matches(['-', '.']).to_owned();
     if name.is_empty() { "node".to_owned() } else { name }
-}
-
-/// The text of a file, or `None` if there is no such file.
-pub(crate) fn read(path: &Path) -> Result<Option<String>, Error> {
-    match std::fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
-        Err(why) if why.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(FileError { action: "read", path: path.to_owned(), source }.into()),
-    }
-}
-
-pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
-    let parsed = read(path)?.map(|text| api::json::from_str(&text)).transpose();
-    Ok(parsed.map_err(|why| FileError { action: "parse", path: path.to_owned(), source: why.into() })?)
 }

@@ -31,12 +31,12 @@ use super::{
     Error, Invitation, JOINED,
     address::OwnAddress,
     cluster_info::Settings,
-    previous_certificate, read, read_json,
+    previous_certificate,
     signing::{self, Usage},
 };
 use crate::{
     NodeOptions,
-    files::{FileError, remove, write_json, write_private},
+    files::{FileError, read_json, read_or_empty, remove, write_json, write_private},
     identity::{self, Ownership},
 };
 
@@ -66,7 +66,7 @@ pub struct JoinState {
 impl JoinState {
     /// Reads the join state, or returns `None` if no node has joined from `data_dir`.
     pub fn read(data_dir: &Path) -> Result<Option<Self>, Error> {
-        read_json(&data_dir.join(JOINED))
+        Ok(read_json(&data_dir.join(JOINED))?)
     }
 
     pub(super) fn write(&self, data_dir: &Path) -> Result<(), Error> {
@@ -199,7 +199,7 @@ async fn join(
     Usage::Client.obtain(&options, &session).await?;
     // A certificate left over from before the join may have been issued for another node name.
     remove(&previous_certificate::path(&options))?;
-    if !is_issued_by(&read(&options.server_certificate)?.unwrap_or_default(), &joined.cluster.ca) {
+    if !is_issued_by(&read_or_empty(&options.server_certificate)?, &joined.cluster.ca) {
         remove(&options.server_certificate)?;
     }
     // Refresh the server list, because a newly restored server briefly still lists the servers that were
@@ -218,7 +218,7 @@ async fn join(
 /// Only an administrator's command may act on the result, because the CA may have been rotated after a leak.
 #[boxed]
 pub async fn has_earlier_ca(server_certificate: &Path, invitation: &Invitation) -> Result<bool, Error> {
-    let chain = read(server_certificate)?.unwrap_or_default();
+    let chain = read_or_empty(server_certificate)?;
     let cross: Vec<String> = api::pem::certificate_blocks(&chain).skip(1).collect();
     if cross.is_empty() {
         return Ok(false);
@@ -249,7 +249,7 @@ pub fn save_agent_options(data_dir: &Path, options: &impl Serialize) -> Result<(
 
 /// Reads the options recorded by [`save_agent_options`].
 pub fn agent_options<T: DeserializeOwned>(data_dir: &Path) -> Result<Option<T>, Error> {
-    read_json(&data_dir.join(OPTIONS))
+    Ok(read_json(&data_dir.join(OPTIONS))?)
 }
 
 /// Stops the agent, runs `clean_up` for its containers, requests deletion of the Node, and removes the node's

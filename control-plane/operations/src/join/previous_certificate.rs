@@ -14,10 +14,10 @@ use jiff::Timestamp;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use tracing::info;
 
-use super::{Error, read};
+use super::Error;
 use crate::{
     NodeOptions,
-    files::{failed, write_private},
+    files::{failed, read_optional, read_or_empty, write_private},
 };
 
 pub(super) fn path(options: &NodeOptions) -> PathBuf {
@@ -26,7 +26,7 @@ pub(super) fn path(options: &NodeOptions) -> PathBuf {
 
 /// Saves the certificate that is about to be replaced.
 pub(super) fn save(options: &NodeOptions) -> Result<(), Error> {
-    let Some(current) = read(&options.client_certificate)? else { return Ok(()) };
+    let Some(current) = read_optional(&options.client_certificate)? else { return Ok(()) };
     Ok(write_private(&path(options), current.as_bytes())?)
 }
 
@@ -36,7 +36,7 @@ pub(super) fn select(options: &NodeOptions, now: Timestamp) -> Result<bool, Erro
     let (current, spare) = (options.client_certificate.as_path(), path(options));
     if !current.exists()
         || valid_since(&spare, now) <= valid_since(current, now)
-        || !is_issued_by(&read(&spare)?.unwrap_or_default(), &read(&options.ca)?.unwrap_or_default())
+        || !is_issued_by(&read_or_empty(&spare)?, &read_or_empty(&options.ca)?)
     {
         return Ok(false);
     }

@@ -17,9 +17,12 @@ use super::{
     cluster_info::Settings,
     membership::JoinResponse,
     peer_url::socket_address,
-    read, read_json,
 };
-use crate::{Peer, ServerOptions, files::write_json, lineage};
+use crate::{
+    Peer, ServerOptions,
+    files::{read_json, read_optional, write_json},
+    lineage,
+};
 
 /// Default Raft peer port, the same as etcd's.
 pub const PEER_PORT: u16 = api::listeners::STORE_PEERS.port;
@@ -216,7 +219,7 @@ async fn join(mut options: ServerOptions, invitation: &Invitation) -> Result<Joi
         return Err(Error::Port(cluster.port));
     }
     let keys = options.pki_dir.clone();
-    if read(&keys.join("ca.crt"))?.is_some_and(|ca| !invitation.token.is_of(&ca)) {
+    if read_optional(&keys.join("ca.crt"))?.is_some_and(|ca| !invitation.token.is_of(&ca)) {
         return Err(Error::ForeignKeys(keys));
     }
     let peer_url = options.peer_url().unwrap_or_default();

@@ -18,9 +18,11 @@ use tokio::time::Instant;
 use super::{
     Error,
     invitation::{Session, host_and_port},
-    read,
 };
-use crate::{NodeOptions, files::write_private};
+use crate::{
+    NodeOptions,
+    files::{read_optional, write_private},
+};
 
 /// Timeout for a certificate to be issued. This takes milliseconds, or seconds during a controller failover.
 const ISSUE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,14 +49,15 @@ impl Usage {
 
     /// Returns whether the certificate is missing or in the last third of its lifetime at `now`.
     pub(super) fn is_due(self, options: &NodeOptions, now: Timestamp) -> Result<bool, Error> {
-        let due = read(self.files(options).0)?.map(|certificate| pki::needs_renewal(&certificate, now));
+        let due =
+            read_optional(self.files(options).0)?.map(|certificate| pki::needs_renewal(&certificate, now));
         Ok(due.transpose()?.unwrap_or(true))
     }
 
     /// Requests the certificate and writes it to disk. Generates the key if it is missing.
     pub(super) async fn obtain(self, options: &NodeOptions, session: &Session) -> Result<(), Error> {
         let (certificate_path, key_path) = self.files(options);
-        let key = match read(key_path)? {
+        let key = match read_optional(key_path)? {
             Some(key) => key,
             None => {
                 let key = pki::signing_key()?;

@@ -15,9 +15,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Key, internal};
 use crate::{
-    files::{failed, write_private},
+    files::{failed, read_or_empty, write_private},
     limits::CROSS_CERTIFICATES_MAX,
-    pki::{Pki, read_optional},
+    pki::Pki,
 };
 
 /// New file contents by file name.
@@ -25,7 +25,7 @@ pub(super) type Phase = BTreeMap<String, String>;
 
 /// Generates the new keys and returns the phases. Writes nothing.
 pub(super) fn phases(key: Key, dir: &Path) -> Result<Vec<Phase>, Status> {
-    let read = |name: &str| read_optional(&dir.join(name)).map_err(internal);
+    let read = |name: &str| read_or_empty(&dir.join(name)).map_err(internal);
     let phase = |files: &[(&str, &str)]| -> Phase {
         files.iter().map(|&(name, text)| (name.to_owned(), text.to_owned())).collect()
     };
@@ -113,7 +113,7 @@ fn keys_by_rule(configuration: &str) -> Option<Vec<Vec<Value>>> {
 /// may hold the only copy of the key.
 fn check_no_key_is_lost(path: &Path, new: &str) -> Result<(), Status> {
     let kept = keys_by_rule(new).unwrap_or_default().concat();
-    let current = keys_by_rule(&read_optional(path).map_err(internal)?);
+    let current = keys_by_rule(&read_or_empty(path).map_err(internal)?);
     if current.is_some_and(|rules| rules.iter().flatten().all(|key| key.is_null() || kept.contains(key))) {
         return Ok(());
     }
@@ -126,7 +126,7 @@ fn check_no_key_is_lost(path: &Path, new: &str) -> Result<(), Status> {
 
 /// Returns the total number of rotation phases applied to `dir`.
 pub(super) fn generation(dir: &Path) -> Result<u64, Status> {
-    Ok(read_optional(&dir.join("generation")).map_err(internal)?.trim().parse().unwrap_or(0))
+    Ok(read_or_empty(&dir.join("generation")).map_err(internal)?.trim().parse().unwrap_or(0))
 }
 
 /// Writes the phases not yet applied to the directory. `phases[0]` is generation `base + 1`. Performs
@@ -152,7 +152,7 @@ pub(super) fn write(dir: &Path, base: u64, phases: &[Phase]) -> Result<(), Statu
 pub(super) fn export(dir: &Path) -> Result<String, Status> {
     let (_lock, mut files) = (lock(dir)?, Phase::new());
     for name in Pki::FILES.into_iter().filter(|name| *name != "backup.key" && dir.join(name).exists()) {
-        files.insert(name.to_owned(), read_optional(&dir.join(name)).map_err(internal)?);
+        files.insert(name.to_owned(), read_or_empty(&dir.join(name)).map_err(internal)?);
     }
     seal(Key::EncryptionKey, dir, &[files])
 }
@@ -168,7 +168,7 @@ pub(super) fn import(dir: &Path, sealed: &str) -> Result<(), Status> {
     // The operator may have removed a retired key from the other servers, so the local file could hold its
     // last copy.
     if let Some(new) = files.get("encryption.yaml").filter(|new| check_no_key_is_lost(&path, new).is_err()) {
-        let old = read_optional(&path).map_err(internal)?;
+        let old = read_or_empty(&path).map_err(internal)?;
         write_private(&dir.join(format!("encryption-{ours}.yaml")), old.as_bytes()).map_err(internal)?;
         write_private(&path, new.as_bytes()).map_err(internal)?;
     }
@@ -249,11 +249,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (dir, path) = (dir.path(), Pki::encryption_path(dir.path()));
         Pki::open(dir).unwrap();
-        let (shared, planned) = (read_optional(&path).unwrap(), phases(Key::EncryptionKey, dir).unwrap());
+        let (shared, planned) = (read_or_empty(&path).unwrap(), phases(Key::EncryptionKey, dir).unwrap());
         let edited = with_keys_changed(&shared, KeyChange::Add).unwrap();
         write_private(&path, edited.as_bytes()).unwrap();
         write(dir, 0, &planned).unwrap_err();
-        assert_eq!((read_optional(&path).unwrap(), generation(dir).unwrap()), (edited, 0));
+        assert_eq!((read_or_empty(&path).unwrap(), generation(dir).unwrap()), (edited, 0));
         write_private(&path, shared.as_bytes()).unwrap();
         write(dir, 0, &planned).unwrap();
         assert_eq!(generation(dir).unwrap(), 2);
@@ -263,7 +263,7 @@ mod tests {
     fn a_directory_that_missed_rotations_imports_the_keys_and_never_goes_back() {
         let scratch = tempfile::tempdir().unwrap();
         let (current, reverted) = (&scratch.path().join("a"), &scratch.path().join("b"));
-        let files = |dir: &Path| Pki::FILES.map(|name| read_optional(&dir.join(name)).unwrap());
+        let files = |dir: &Path| Pki::FILES.map(|name| read_or_empty(&dir.join(name)).unwrap());
         Pki::open(current).unwrap();
         for (name, text) in Pki::FILES.into_iter().zip(files(current)) {
             write_private(&reverted.join(name), text.as_bytes()).unwrap();
@@ -278,7 +278,7 @@ mod tests {
             import(reverted, &sealed).unwrap();
             assert_eq!(files(reverted), files(current));
         }
-        assert_eq!(read_optional(&reverted.join("encryption-0.yaml")).unwrap(), own);
+        assert_eq!(read_or_empty(&reverted.join("encryption-0.yaml")).unwrap(), own);
     }
 
     #[test]

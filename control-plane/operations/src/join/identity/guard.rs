@@ -29,8 +29,8 @@ use super::{
     machine::{Record, generation},
 };
 use crate::{
-    files::write_private,
-    join::{Error, read},
+    files::{read_optional, read_or_empty, write_private},
+    join::Error,
     lineage,
 };
 
@@ -48,7 +48,7 @@ pub async fn verify(api: &Client, data_dir: &Path, name: &str) -> Result<String,
     let (namespace, node) =
         tokio::join!(api.all::<Namespace>().get("kube-system"), api.all::<Node>().get_opt(name));
     let file = data_dir.join(FILE);
-    let record = follow(&read(&file)?.unwrap_or_default(), &namespace?, &file)?;
+    let record = follow(&read_or_empty(&file)?, &namespace?, &file)?;
     // A higher machine generation on the Node means that another machine took it over. A lower one is
     // allowed, because it indicates a restored or recreated Node.
     if node?.as_ref().map_or(0, generation) > Record::read(data_dir)?.generation {
@@ -141,7 +141,7 @@ impl Guard {
     fn trust(&self, record: &str) {
         self.is_trusted.store(true, SeqCst);
         let file = self.data_dir.join(FILE);
-        if read(&file).ok().flatten().as_deref() != Some(record)
+        if read_optional(&file).ok().flatten().as_deref() != Some(record)
             && let Err(why) = write_private(&file, record.as_bytes())
         {
             warn!(error = chain(&why), "cannot record the ID of the node's cluster");

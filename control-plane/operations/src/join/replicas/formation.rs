@@ -21,7 +21,6 @@ use crate::{
     join::{
         Error,
         membership::{JoinResponse, Members},
-        read,
     },
     lineage,
 };
@@ -220,7 +219,7 @@ fn log_closed(why: &io::Error) {
 /// replica is admitted again.
 fn install(admitted: &JoinResponse, options: &ServerOptions) -> Result<(), Error> {
     // Rotations never change the backup key, so it identifies the cluster.
-    let own_key = read(&options.pki_dir.join("backup.key"))?;
+    let own_key = files::read_optional(&options.pki_dir.join("backup.key"))?;
     if own_key.is_some_and(|key| admitted.keys.get("backup.key") != Some(&key)) {
         return Err(Error::ForeignKeys(options.pki_dir.clone()));
     }
