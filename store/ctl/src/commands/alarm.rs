@@ -59,6 +59,6 @@ fn render(global: &GlobalFlags, listed: pb::AlarmResponse) -> Output {
     }
     let list: Value =
         listed.alarms.iter().map(|one| json!({ "memberID": one.member_id, "alarm": one.alarm })).collect();
-    let message = output::list_json(listed.header.as_ref(), "alarms", list);
+    let message = output::response_json(listed.header.as_ref(), json!({ "alarms": list }));
     Output::new(simple, message, fields).with_protobuf(&listed)
 }

@@ -15,7 +15,7 @@ use super::member::member_id;
 use crate::Error;
 use crate::connection::ConnectionFlags;
 use crate::output::fields::Fields;
-use crate::output::{Output, header, size};
+use crate::output::{Output, header, size, with_optional};
 
 /// Show the status, health and hash of members, or transfer leadership.
 #[derive(Clone, Debug, clap::Args)]
@@ -177,7 +177,7 @@ fn status_fields(endpoint: &str, response: &pb::StatusResponse, hex: bool) -> Fi
 }
 
 fn status_message(response: &pb::StatusResponse) -> Value {
-    let mut message = json!({
+    let message = json!({
         "header": header(response.header.as_ref()),
         "version": response.version,
         "dbSize": response.db_size,
@@ -188,20 +188,15 @@ fn status_message(response: &pb::StatusResponse) -> Value {
         "dbSizeInUse": response.db_size_in_use,
         "storageVersion": response.storage_version,
     });
-    if !response.errors.is_empty() {
-        message["errors"] = json!(response.errors);
-    }
-    if response.is_learner {
-        message["isLearner"] = true.into();
-    }
-    if response.db_size_quota != 0 {
-        message["dbSizeQuota"] = response.db_size_quota.into();
-    }
-    if let Some(downgrade) = &response.downgrade_info {
-        message["downgradeInfo"] =
-            json!({ "enabled": downgrade.enabled, "targetVersion": downgrade.target_version });
-    }
-    message
+    let downgrade = response.downgrade_info.as_ref();
+    let downgrade = downgrade.map(|it| json!({ "enabled": it.enabled, "targetVersion": it.target_version }));
+    let optional = json!({
+        "errors": response.errors,
+        "isLearner": response.is_learner,
+        "dbSizeQuota": response.db_size_quota,
+        "downgradeInfo": downgrade,
+    });
+    with_optional(message, optional)
 }
 
 /// Checks all members at the same time, and fails if one of them is not healthy.

@@ -11,7 +11,7 @@ use super::GlobalFlags;
 use super::kv_requests::Consistency;
 use crate::Error;
 use crate::output::fields::Fields;
-use crate::output::{Output, header};
+use crate::output::{Output, header, with_optional};
 
 /// List and change the members of a store.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -142,15 +142,8 @@ fn header_json(response_header: Option<&pb::ResponseHeader>, hex: bool) -> Value
 
 fn members(members: &[pb::Member], hex: bool) -> Value {
     let member = |member: &pb::Member| {
-        let mut fields =
-            json!({ "ID": id(member.id, hex), "name": member.name, "peerURLs": member.peer_ur_ls });
-        if !member.client_ur_ls.is_empty() {
-            fields["clientURLs"] = json!(member.client_ur_ls);
-        }
-        if member.is_learner {
-            fields["isLearner"] = true.into();
-        }
-        fields
+        let fields = json!({ "ID": id(member.id, hex), "name": member.name, "peerURLs": member.peer_ur_ls });
+        with_optional(fields, json!({ "clientURLs": member.client_ur_ls, "isLearner": member.is_learner }))
     };
     members.iter().map(member).collect()
 }

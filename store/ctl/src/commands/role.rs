@@ -14,7 +14,7 @@ use super::GlobalFlags;
 use super::key_flags::prefix_range;
 use crate::Error;
 use crate::output::fields::Fields;
-use crate::output::{Output, base64, list_json};
+use crate::output::{Output, base64, response_json, with_optional};
 
 /// Manage roles.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -126,7 +126,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             let mut client = AuthClient::new(global.connection.connect().await?);
             let response = client.role_get(request).await?.into_inner();
             let perm: Value = response.perm.iter().map(permission).collect();
-            let message = list_json(response.header.as_ref(), "perm", perm);
+            let message = response_json(response.header.as_ref(), json!({ "perm": perm }));
             let mut fields = global.fields(response.header.as_ref());
             permission_fields(&response, &mut fields);
             let simple = format_role(&name, &response);
@@ -136,7 +136,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             let mut client = AuthClient::new(global.connection.connect().await?);
             let response = client.role_list(pb::AuthRoleListRequest {}).await?.into_inner();
             let simple: String = response.roles.iter().map(|name| format!("{name}\n")).collect();
-            let message = list_json(response.header.as_ref(), "roles", json!(response.roles));
+            let message = response_json(response.header.as_ref(), json!({ "roles": response.roles }));
             let mut fields = global.fields(response.header.as_ref());
             fields.names("Roles", &response.roles);
             global.print(&Output::new(simple, message, fields).with_protobuf(&response), out)
@@ -175,14 +175,8 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
 
 /// A permission as JSON. Fields that are zero are left out.
 pub fn permission(permission: &authpb::Permission) -> Value {
-    let mut fields = json!({ "key": base64(&permission.key) });
-    if permission.perm_type != 0 {
-        fields["permType"] = permission.perm_type.into();
-    }
-    if !permission.range_end.is_empty() {
-        fields["range_end"] = base64(&permission.range_end);
-    }
-    fields
+    let optional = json!({ "permType": permission.perm_type, "range_end": base64(&permission.range_end) });
+    with_optional(json!({ "key": base64(&permission.key) }), optional)
 }
 
 /// Adds the permissions of a role to the output format `fields`. As with etcdctl, `PermType` is followed by

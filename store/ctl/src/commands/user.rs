@@ -12,7 +12,7 @@ use super::GlobalFlags;
 use super::role::{self, format_role};
 use crate::Error;
 use crate::connection::password_prompt;
-use crate::output::{Output, list_json};
+use crate::output::{Output, response_json};
 
 /// Manage users.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -112,7 +112,7 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             let mut client = AuthClient::new(global.connection.connect().await?);
             let response = client.user_list(pb::AuthUserListRequest {}).await?.into_inner();
             let simple: String = response.users.iter().map(|name| format!("{name}\n")).collect();
-            let message = list_json(response.header.as_ref(), "users", json!(response.users));
+            let message = response_json(response.header.as_ref(), json!({ "users": response.users }));
             let mut fields = global.fields(response.header.as_ref());
             fields.names("Users", &response.users);
             global.print(&Output::new(simple, message, fields).with_protobuf(&response), out)
@@ -157,7 +157,7 @@ async fn get(
     let mut client = AuthClient::new(global.connection.connect().await?);
     let response = client.user_get(pb::AuthUserGetRequest { name: name.clone() }).await?.into_inner();
     let mut simple = format!("User: {name}\n");
-    let mut message = list_json(response.header.as_ref(), "roles", json!(response.roles));
+    let mut message = response_json(response.header.as_ref(), json!({ "roles": response.roles }));
     let mut fields = global.fields(response.header.as_ref());
     fields.names("Roles", &response.roles);
     if detail {

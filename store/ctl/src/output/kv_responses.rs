@@ -6,7 +6,7 @@ use proto::etcd::mvccpb;
 use serde_json::{Value, json};
 
 use super::fields::Fields;
-use super::{Output, header, key_value};
+use super::{Output, header, key_value, response_json};
 use crate::go_strings::hex_escaped;
 
 /// How keys and values are printed.
@@ -36,16 +36,9 @@ impl Style {
 
 /// Formats a `get` response.
 pub fn get(reply: &pb::RangeResponse, style: Style) -> Output {
-    let mut message = json!({ "header": header(reply.header.as_ref()) });
-    if !reply.kvs.is_empty() {
-        message["kvs"] = reply.kvs.iter().map(key_value).collect();
-    }
-    if reply.more {
-        message["more"] = true.into();
-    }
-    if reply.count != 0 {
-        message["count"] = reply.count.into();
-    }
+    let kvs: Value = reply.kvs.iter().map(key_value).collect();
+    let optional = json!({ "kvs": kvs, "more": reply.more, "count": reply.count });
+    let message = response_json(reply.header.as_ref(), optional);
     let mut fields = Fields::of(reply.header.as_ref(), style.hex);
     reply.kvs.iter().for_each(|kv| fields.key_value("", kv));
     fields.value("More", reply.more);
@@ -72,30 +65,24 @@ pub fn put(reply: &pb::PutResponse, style: Style) -> Output {
 
 /// Formats a `del` response.
 pub fn delete(reply: &pb::DeleteRangeResponse, style: Style) -> Output {
-    let mut message = json!({ "header": header(reply.header.as_ref()) });
-    if reply.deleted != 0 {
-        message["deleted"] = reply.deleted.into();
-    }
+    let before: Value = reply.prev_kvs.iter().map(key_value).collect();
+    let optional = json!({ "deleted": reply.deleted, "prev_kvs": before });
+    let message = response_json(reply.header.as_ref(), optional);
     let mut simple = format!("{}\n", reply.deleted).into_bytes();
     let mut fields = Fields::of(reply.header.as_ref(), style.hex);
     fields.value("Deleted", reply.deleted);
-    if !reply.prev_kvs.is_empty() {
-        message["prev_kvs"] = reply.prev_kvs.iter().map(key_value).collect::<Value>();
-        simple.extend(reply.prev_kvs.iter().flat_map(|kv| style.lines(kv)));
-        reply.prev_kvs.iter().for_each(|kv| fields.key_value("Prev", kv));
+    for kv in &reply.prev_kvs {
+        simple.extend(style.lines(kv));
+        fields.key_value("Prev", kv);
     }
     Output::new(simple, message, fields).with_protobuf(reply)
 }
 
 /// Formats a `txn` response. Each operation's response is formatted as usual, after an empty line.
 pub fn txn(reply: &pb::TxnResponse, style: Style) -> Output {
-    let mut message = json!({ "header": header(reply.header.as_ref()) });
     let mut simple = if reply.succeeded { b"SUCCESS\n".to_vec() } else { b"FAILURE\n".to_vec() };
     let mut fields = Fields::of(reply.header.as_ref(), style.hex);
     fields.value("Succeeded", reply.succeeded);
-    if reply.succeeded {
-        message["succeeded"] = true.into();
-    }
     let mut responses = Vec::new();
     for response in &reply.responses {
         let (name, one) = match &response.response {
@@ -105,15 +92,14 @@ pub fn txn(reply: &pb::TxnResponse, style: Style) -> Output {
             Some(Response::ResponseTxn(nested)) => ("response_txn", txn(nested, style)),
             None => continue,
         };
-        let (lines, response_json, more) = one.parts();
+        let (lines, message, more) = one.parts();
         simple.push(b'\n');
         simple.extend(lines);
         fields.append(&more);
-        responses.push(json!({ "Response": { name: response_json } }));
+        responses.push(json!({ "Response": { name: message } }));
     }
-    if !responses.is_empty() {
-        message["responses"] = responses.into();
-    }
+    let optional = json!({ "succeeded": reply.succeeded, "responses": responses });
+    let message = response_json(reply.header.as_ref(), optional);
     Output::new(simple, message, fields).with_protobuf(reply)
 }
 

@@ -17,7 +17,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use proto::etcd::{etcdserverpb as pb, mvccpb};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::Error;
 use fields::Fields;
@@ -105,13 +105,19 @@ impl Output {
     }
 }
 
-/// Builds a JSON object from a response header and a list. An empty list is omitted.
-pub fn list_json(head: Option<&pb::ResponseHeader>, name: &str, list: Value) -> Value {
-    let mut message = json!({ "header": header(head) });
-    if list.as_array().is_some_and(|items| !items.is_empty()) {
-        message[name] = list;
+/// Adds the fields of `optional` to `message`, except those that are null, false, zero, or an empty string or
+/// list. This matches the `omitempty` fields of etcd's messages.
+pub fn with_optional(mut message: Value, optional: Value) -> Value {
+    let empty = [Value::Null, json!(false), json!(0), json!(""), json!([])];
+    if let (Value::Object(fields), Value::Object(optional)) = (&mut message, optional) {
+        fields.extend(optional.into_iter().filter(|(_, value)| !empty.contains(value)));
     }
     message
+}
+
+/// Builds the JSON form of a response from its header and its [optional fields](with_optional).
+pub fn response_json(head: Option<&pb::ResponseHeader>, optional: Value) -> Value {
+    with_optional(json!({ "header": header(head) }), optional)
 }
 
 /// Encodes bytes as a base64 JSON string.
@@ -123,34 +129,22 @@ pub fn base64(bytes: &[u8]) -> Value {
 pub fn header(header: Option<&pb::ResponseHeader>) -> Value {
     let pb::ResponseHeader { cluster_id, member_id, revision, raft_term } =
         header.copied().unwrap_or_default();
-    let fields = [
-        ("cluster_id", json!(cluster_id)),
-        ("member_id", json!(member_id)),
-        ("revision", json!(revision)),
-        ("raft_term", json!(raft_term)),
-    ];
-    fields.into_iter().filter(|(_, number)| *number != 0).collect()
+    let fields = json!({
+        "cluster_id": cluster_id, "member_id": member_id, "revision": revision, "raft_term": raft_term,
+    });
+    with_optional(json!({}), fields)
 }
 
 /// Converts a key-value pair to JSON, omitting fields that are zero.
 pub fn key_value(kv: &mvccpb::KeyValue) -> Value {
-    let mut fields = Map::from_iter([("key".to_owned(), base64(&kv.key))]);
-    let numbers = [
-        ("create_revision", kv.create_revision),
-        ("mod_revision", kv.mod_revision),
-        ("version", kv.version),
-        ("lease", kv.lease),
-    ];
-    fields.extend(
-        numbers
-            .into_iter()
-            .filter(|(_, number)| *number != 0)
-            .map(|(name, number)| (name.into(), number.into())),
-    );
-    if !kv.value.is_empty() {
-        fields.insert("value".to_owned(), base64(&kv.value));
-    }
-    fields.into()
+    let optional = json!({
+        "create_revision": kv.create_revision,
+        "mod_revision": kv.mod_revision,
+        "version": kv.version,
+        "lease": kv.lease,
+        "value": base64(&kv.value),
+    });
+    with_optional(json!({ "key": base64(&kv.key) }), optional)
 }
 
 /// A number of bytes as etcdctl prints it: 20 kB, 1.6 MB.
