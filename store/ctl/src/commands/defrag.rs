@@ -1,11 +1,9 @@
 //! `defrag` exists for compatibility with etcd scripts. Kontiki needs no defragmentation, so it only prints a
 //! notice.
 
-use std::io::Write;
 use std::path::PathBuf;
 
 use super::GlobalFlags;
-use crate::Error;
 
 /// The notice that `defrag` prints.
 pub const NOTHING_TO_DO: &str =
@@ -22,9 +20,4 @@ pub struct Defrag {
     /// Data directory of a stopped member; has no effect.
     #[arg(long)]
     data_dir: Option<PathBuf>,
-}
-
-/// Runs the command.
-pub fn run(_: &Defrag, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    Ok(writeln!(out, "{NOTHING_TO_DO}")?)
 }

@@ -133,7 +133,7 @@ pub async fn run_with(
         Command::Snapshot(command) => snapshot::run(command, out).await,
         Command::MakeMirror(mirror) => make_mirror::run(*mirror, out).await,
         Command::Check(command) => check::run(command, out).await,
-        Command::Defrag(defrag) => defrag::run(&defrag, out),
+        Command::Defrag(_) => Ok(writeln!(out, "{}", defrag::NOTHING_TO_DO)?),
         Command::Downgrade(command) => downgrade::run(command, out).await,
     }
 }

@@ -113,13 +113,6 @@ pub struct Restore {
     /// bump.
     #[arg(long)]
     pub mark_compacted: bool,
-    #[command(flatten)]
-    etcdutl: EtcdutlFlags,
-}
-
-/// Compatibility flags from `etcdutl snapshot restore`.
-#[derive(Clone, Debug, clap::Args)]
-struct EtcdutlFlags {
     /// Accept an etcd file without its SHA-256, such as member/snap/db of a stopped member.
     #[arg(long)]
     skip_hash_check: bool,
@@ -147,19 +140,6 @@ impl Source {
             false if file::is_image(path)? => Self::Image,
             false => Self::Etcd,
         })
-    }
-}
-
-impl EtcdutlFlags {
-    fn check(&self, source: Source) -> Result<(), Error> {
-        let refuse = |why: &str| Err(Error::Usage(why.to_owned()));
-        match (self.skip_hash_check && source != Source::Etcd, &self.wal_dir) {
-            (true, _) => {
-                refuse("--skip-hash-check: not supported for Kontiki snapshots, which are always checked")
-            }
-            (false, Some(_)) => refuse("--wal-dir: the log of a member is in its data directory"),
-            (false, None) => Ok(()),
-        }
     }
 }
 
@@ -345,7 +325,15 @@ fn verify(path: &Path, out: &mut (dyn Write + Send)) -> Result<(), Error> {
 impl Restore {
     fn run(self, out: &mut (dyn Write + Send)) -> Result<(), Error> {
         let source = Source::of(&self.source)?;
-        self.etcdutl.check(source)?;
+        let refuse = |why: &str| Err(Error::Usage(why.to_owned()));
+        if self.skip_hash_check && source != Source::Etcd {
+            return refuse(
+                "--skip-hash-check: not supported for Kontiki snapshots, which are always checked",
+            );
+        }
+        if self.wal_dir.is_some() {
+            return refuse("--wal-dir: the log of a member is in its data directory");
+        }
         let data_dir = self.data_dir.clone().unwrap_or_else(|| format!("{}.kontiki", self.name).into());
         let (image, scratch) = (hidden_sibling(&data_dir, ".image"), hidden_sibling(&data_dir, ".scratch"));
         if let Some(above) = data_dir.parent().filter(|_| source != Source::Image) {
@@ -378,8 +366,7 @@ impl Restore {
         if self.time.is_some() {
             return Err(Error::Usage("--time: etcd snapshots have no timestamps; see --revision".to_owned()));
         }
-        let sum =
-            if self.etcdutl.skip_hash_check { ChecksumPolicy::Ignored } else { ChecksumPolicy::Required };
+        let sum = if self.skip_hash_check { ChecksumPolicy::Ignored } else { ChecksumPolicy::Required };
         etcd::image(&self.source, sum, image, scratch)?;
         Ok(())
     }

@@ -37,19 +37,6 @@ pub enum Format {
     Table,
 }
 
-impl Format {
-    /// The format's name in `--output`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Simple => "simple",
-            Self::Json => "json",
-            Self::Fields => "fields",
-            Self::Protobuf => "protobuf",
-            Self::Table => "table",
-        }
-    }
-}
-
 /// A command's result, rendered in each format that it supports.
 pub struct Output {
     simple: Vec<u8>,
@@ -93,7 +80,7 @@ impl Output {
             Format::Simple => out.write_all(&self.simple)?,
             Format::Json => writeln!(out, "{}", self.message)?,
             Format::Fields => out.write_all(self.fields.text().as_bytes())?,
-            Format::Protobuf => out.write_all(self.protobuf.as_ref().ok_or(Error::Format(format.name()))?)?,
+            Format::Protobuf => out.write_all(self.protobuf.as_ref().ok_or(Error::Format("protobuf"))?)?,
             Format::Table => match &self.table {
                 None => out.write_all(&self.simple)?,
                 Some((titles, rows)) => {
