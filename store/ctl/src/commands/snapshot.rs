@@ -2,7 +2,6 @@
 //!
 //! Commands that read a file accept both Kontiki snapshots (see [`store::backup`]) and etcd snapshots.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -27,6 +26,7 @@ use crate::Error;
 use crate::connection::ConnectionFlags;
 use crate::output::fields::Fields;
 use crate::output::{Format, Output, size};
+use crate::serve::initial_members;
 
 /// Save, verify and restore snapshots and backups.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -372,11 +372,12 @@ impl Restore {
     }
 
     fn restore(&self, image: &Path, data_dir: PathBuf, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+        let members = initial_members(&self.initial_cluster, &self.name, &self.initial_advertise_peer_urls);
         let restored = restore::run(&Plan {
             image: image.to_owned(),
             data_dir: data_dir.clone(),
             name: self.name.clone(),
-            members: self.members()?,
+            members: members.map_err(|why| Error::Usage(format!("--initial-cluster: {why}")))?,
             cluster_token: self.initial_cluster_token.clone(),
             moment: self.restore_point()?,
             bump: self.bump_revision,
@@ -406,20 +407,5 @@ impl Restore {
                 }
             },
         }
-    }
-
-    fn members(&self) -> Result<BTreeMap<String, String>, Error> {
-        if self.initial_cluster.is_empty() {
-            let url = self.initial_advertise_peer_urls.trim_end_matches('/').to_owned();
-            return Ok(BTreeMap::from([(self.name.clone(), url)]));
-        }
-        let mut members = BTreeMap::new();
-        for member in &self.initial_cluster {
-            let (name, url) = member
-                .split_once('=')
-                .ok_or_else(|| Error::Usage(format!("--initial-cluster: {member} is not NAME=URL")))?;
-            members.insert(name.trim().to_owned(), url.trim().trim_end_matches('/').to_owned());
-        }
-        Ok(members)
     }
 }

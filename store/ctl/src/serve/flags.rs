@@ -311,7 +311,8 @@ impl Flags {
         let mut options = Options::default();
         options.name = self.name.clone();
         options.data_dir = self.data_dir.clone().unwrap_or_else(|| format!("{}.kontiki", self.name).into());
-        options.members = self.members(&peer_url)?;
+        let members = initial_members(&self.initial_cluster, &self.name, &peer_url);
+        options.members = members.map_err(|why| refuse("initial-cluster", &why))?;
         options.cluster_state = match self.initial_cluster_state.as_str() {
             "existing" => ClusterState::Existing,
             _ => ClusterState::New,
@@ -375,20 +376,23 @@ impl Flags {
         versions.cipher_suites = self.cipher_suites.iter().filter(|name| !name.is_empty()).cloned().collect();
         Ok(versions)
     }
+}
 
-    fn members(&self, peer_url: &str) -> Result<BTreeMap<String, String>, Error> {
-        if self.initial_cluster.is_empty() {
-            return Ok(BTreeMap::from([(self.name.clone(), peer_url.to_owned())]));
-        }
-        let mut members = BTreeMap::new();
-        for member in &self.initial_cluster {
-            let (name, url) = member
-                .split_once('=')
-                .ok_or_else(|| refuse("initial-cluster", &format!("{member} is not NAME=URL")))?;
-            members.insert(name.trim().to_owned(), url.trim().trim_end_matches('/').to_owned());
-        }
-        Ok(members)
+/// Parses `--initial-cluster` into peer URLs by name. An empty list means the member `name` alone.
+pub(crate) fn initial_members(
+    list: &[String],
+    name: &str,
+    url: &str,
+) -> Result<BTreeMap<String, String>, String> {
+    if list.is_empty() {
+        return Ok(BTreeMap::from([(name.to_owned(), url.trim_end_matches('/').to_owned())]));
     }
+    let mut members = BTreeMap::new();
+    for member in list {
+        let (name, url) = member.split_once('=').ok_or_else(|| format!("{member} is not NAME=URL"))?;
+        members.insert(name.trim().to_owned(), url.trim().trim_end_matches('/').to_owned());
+    }
+    Ok(members)
 }
 
 fn milliseconds(duration: Duration) -> u64 {

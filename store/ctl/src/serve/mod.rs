@@ -15,6 +15,7 @@ use store::{Error, Layout};
 use tokio_util::sync::CancellationToken;
 
 pub use flags::Flags;
+pub(crate) use flags::initial_members;
 pub use ignored_flags::IgnoredFlags;
 
 /// Runs a member until `shutdown`.
