@@ -17,14 +17,14 @@ use bytes::Bytes;
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::etcdserverpb::request_op::Request as Operation;
-use proto::etcd::etcdserverpb::watch_client::WatchClient;
+use proto::etcd::etcdserverpb::watch_request::RequestUnion;
 use proto::etcd::mvccpb;
 use tokio::time::MissedTickBehavior;
-use tonic::metadata::MetadataValue;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::key_flags::prefix_range;
 use super::session::interrupted;
+use super::watch::Stream;
 use crate::Error;
 use crate::connection::{AuthenticatedChannel, ConnectionFlags};
 use crate::limits::RETRY;
@@ -103,23 +103,12 @@ async fn copy(mirror: &MakeMirror, out: &mut (dyn Write + Send)) -> Result<(), E
     };
     let revision = match mirror.rev {
         rev if rev > 0 => rev - 1,
-        _ => copy.copy_existing(source_flags.kv_client(source.clone()), &mirror.prefix).await?,
+        _ => copy.copy_existing(source_flags.kv_client(source), &mirror.prefix).await?,
     };
-    let (mut next, mut source) = (revision + 1, Some(source));
+    let mut next = revision + 1;
     let mut backoff = RETRY.backoff();
     loop {
-        let copied = async {
-            let channel = match source.take() {
-                Some(channel) => channel,
-                // Reconnect to both clusters, because the error does not identify which one failed.
-                None => {
-                    copy.keys = copy.destination.kv_client(copy.destination.connect().await?);
-                    source_flags.connect().await?
-                }
-            };
-            copy.copy_changes(source_flags.watch_client(channel), &mirror.prefix, &mut next, out).await
-        };
-        match copied.await {
+        match copy.copy_changes(&source_flags, &mirror.prefix, &mut next, out).await {
             Err(error) if error.is_transient() => {
                 tracing::warn!(from = next, %error, "lost connection to a member; retrying");
                 // The last transaction's outcome is unknown. Replaying all changes from revision `next` gives
@@ -247,7 +236,7 @@ impl Copy {
     /// Mirrors changes continuously, updating `next` with the revision to resume from.
     async fn copy_changes(
         &mut self,
-        mut source: WatchClient<AuthenticatedChannel>,
+        source: &ConnectionFlags,
         prefix: &str,
         next: &mut i64,
         out: &mut (dyn Write + Send),
@@ -262,19 +251,15 @@ impl Copy {
             progress_notify: true,
             ..Default::default()
         };
-        let union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
-        // The stream of requests must not end, because that would end the watch.
-        let first = tokio_stream::once(pb::WatchRequest { request_union: union });
-        let mut requests = Request::new(tokio_stream::StreamExt::chain(first, tokio_stream::pending()));
-        // Require a leader, so that a partitioned member cancels the watch instead of going silent.
-        requests.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        let mut responses = source.watch(requests).await?.into_inner();
+        // Reconnect to both clusters, because an earlier error does not identify which one failed.
+        self.keys = self.destination.kv_client(self.destination.connect().await?);
+        let mut stream = Stream::open(source, RequestUnion::CreateRequest(create)).await?;
         let mut count = tokio::time::interval(COUNT_INTERVAL);
         count.set_missed_tick_behavior(MissedTickBehavior::Delay);
         count.reset();
         loop {
             let response = tokio::select! {
-                response = responses.message() => response?,
+                response = stream.responses.message() => response?,
                 _ = count.tick() => {
                     writeln!(out, "{}", self.copied)?;
                     out.flush()?;

@@ -25,6 +25,7 @@ use tonic::{Request, Streaming};
 use super::GlobalFlags;
 use super::key_flags::KeyFlags;
 use crate::Error;
+use crate::connection::ConnectionFlags;
 use crate::go_strings::{quoted, split_words};
 use crate::limits::RETRY;
 use crate::output::kv_responses;
@@ -74,9 +75,9 @@ enum InputLine {
 }
 
 /// A gRPC watch stream, which can carry many watches.
-struct Stream {
+pub struct Stream {
     requests: mpsc::Sender<pb::WatchRequest>,
-    responses: Streaming<pb::WatchResponse>,
+    pub responses: Streaming<pb::WatchResponse>,
 }
 
 /// Runs the command until it is interrupted, the store cancels the watch, or the input ends.
@@ -113,7 +114,7 @@ async fn follow(
     started: &mut bool,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let mut stream = Stream::open(global, flags.request(environment, 0)?).await?;
+    let mut stream = Stream::open(&global.connection, flags.request(environment, 0)?).await?;
     while let Some(response) = stream.responses.message().await? {
         if response.canceled {
             writeln!(std::io::stderr(), "{}", cancel_reason(&response))?;
@@ -189,7 +190,7 @@ async fn interactive(
             (None, RequestUnion::ProgressRequest(_)) => {
                 writeln!(std::io::stderr(), "Invalid command: {line} (nothing is watched yet)")?;
             }
-            (None, request) => stream = Some(Stream::open(global, request).await?),
+            (None, request) => stream = Some(Stream::open(&global.connection, request).await?),
         }
     }
 }
@@ -220,14 +221,14 @@ fn parse(line: &str) -> Result<InputLine, String> {
 impl Stream {
     /// Opens a watch stream with its first request already queued, because some servers do not respond until
     /// they have received a request.
-    async fn open(global: &GlobalFlags, first: RequestUnion) -> Result<Self, Error> {
+    pub async fn open(connection: &ConnectionFlags, first: RequestUnion) -> Result<Self, Error> {
         let (requests, queue) = mpsc::channel(REQUESTS_QUEUED_MAX);
-        requests.send(global.connection.within_size_limit(message(first))?).await.map_err(|_| not_sent())?;
-        let channel = global.connection.connect().await?;
+        requests.send(connection.within_size_limit(message(first))?).await.map_err(|_| not_sent())?;
+        let channel = connection.connect().await?;
         let mut queue = Request::new(ReceiverStream::new(queue));
         // Require a leader, so that a partitioned member cancels the watch instead of going silent.
         queue.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        let responses = global.connection.watch_client(channel).watch(queue).await?.into_inner();
+        let responses = connection.watch_client(channel).watch(queue).await?.into_inner();
         Ok(Self { requests, responses })
     }
 
