@@ -9,7 +9,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use operations::files::failed;
+use operations::files::{failed, write_json};
+use rustix::process::{Pid, Signal, kill_process};
+use serde::Serialize;
 
 use super::{Error, state};
 
@@ -39,8 +41,11 @@ fn runs_from(dir: &str, command: &[u8], stat: &str) -> bool {
     is_ours && flags.is_some_and(|flags| flags & (PF_EXITING | PF_KTHREAD) == 0)
 }
 
-/// Starts a background process that outlives the caller and writes its output to `DIR/log`.
-pub fn start(program: &Path, arguments: &[String], dir: &Path) -> Result<u32, Error> {
+/// Starts a subcommand with `options` in `DIR/config.json`. It outlives the caller and writes to `DIR/log`.
+pub fn start(program: &Path, subcommand: &str, options: &impl Serialize, dir: &Path) -> Result<u32, Error> {
+    let config = dir.join("config.json");
+    write_json(&config, options)?;
+    let config = config.to_str().ok_or_else(|| Error::NotUtf8(config.clone()))?;
     state::create_dir(dir)?;
     let log_path = dir.join("log");
     let log = fs::OpenOptions::new()
@@ -50,7 +55,7 @@ pub fn start(program: &Path, arguments: &[String], dir: &Path) -> Result<u32, Er
         .map_err(failed("open", &log_path))?;
     let errors = log.try_clone().map_err(failed("open", &log_path))?;
     let child = Command::new(program)
-        .args(arguments)
+        .args([subcommand, "--config", config])
         .current_dir(dir)
         // Limit the malloc arenas. Otherwise each thread gets its own, which retains its peak memory usage.
         .env("MALLOC_ARENA_MAX", "2")
@@ -69,36 +74,20 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Stops a process with SIGTERM, followed by SIGKILL after a timeout. Succeeds if it is not running.
 pub async fn stop(dir: &Path) -> Result<(), Error> {
-    if let Some(pid) = running(dir) {
-        signal(pid, "TERM");
-        if !exited(dir).await {
-            signal(pid, "KILL");
-            if !exited(dir).await {
-                return Err(Error::Timeout {
-                    what: format!("process {pid} to exit"),
-                    after: STOP_TIMEOUT * 2,
-                });
-            }
+    for signal in [Signal::TERM, Signal::KILL] {
+        let Some(pid) = running(dir).and_then(|pid| Pid::from_raw(pid.cast_signed())) else { break };
+        // The process may have just exited.
+        let _ = kill_process(pid, signal);
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        while running(dir).is_some() && Instant::now() < deadline {
+            tokio::time::sleep(POLL).await;
         }
+    }
+    if let Some(pid) = running(dir) {
+        return Err(Error::Timeout { what: format!("process {pid} to exit"), after: STOP_TIMEOUT * 2 });
     }
     let _ = fs::remove_file(dir.join("pid"));
     Ok(())
-}
-
-async fn exited(dir: &Path) -> bool {
-    let deadline = Instant::now() + STOP_TIMEOUT;
-    while running(dir).is_some() {
-        if Instant::now() > deadline {
-            return false;
-        }
-        tokio::time::sleep(POLL).await;
-    }
-    true
-}
-
-fn signal(pid: u32, name: &str) {
-    // The process may have exited already. The caller checks again.
-    let _ = Command::new("kill").args([format!("-{name}"), pid.to_string()]).stderr(Stdio::null()).status();
 }
 
 /// The last lines of a process's log.

@@ -371,8 +371,7 @@ fn start_server(
     options.disable.clone_from(&request.disable);
     options.history_window.clone_from(&request.history_window);
     options.upgrade_delay.clone_from(&request.upgrade_delay);
-    let config = write_config(&dir, &options)?;
-    let pid = process::start(&request.program, &["server".into(), "--config".into(), config], &dir)?;
+    let pid = process::start(&request.program, "server", &options, &dir)?;
     progress(&format!("{} started (pid {pid}, port {})", server.name, server.api_port));
     Ok(())
 }
@@ -420,8 +419,7 @@ fn start_agent(
         [("memory.available".into(), "100Mi".into()), ("nodefs.available".into(), "400Mi".into())].into();
     // A local cluster must not change the host's logind settings.
     options.shutdown_grace_period_seconds = 0;
-    let config = write_config(&dir, &options)?;
-    let pid = process::start(&request.program, &["agent".into(), "--config".into(), config], &dir)?;
+    let pid = process::start(&request.program, "agent", &options, &dir)?;
     progress(&format!("{} started (pid {pid}, address {})", agent.name, own[0]));
     Ok(())
 }
@@ -443,16 +441,9 @@ fn start_simulated(
         taint: !cluster.agents.is_empty(),
         ..simulated::Options::default()
     };
-    let config = write_config(&dir, &options)?;
-    let pid = process::start(program, &["simulate".into(), "--config".into(), config], &dir)?;
+    let pid = process::start(program, "simulate", &options, &dir)?;
     progress(&format!("{} simulated nodes started (pid {pid})", options.nodes));
     Ok(())
-}
-
-fn write_config(dir: &Path, options: &impl serde::Serialize) -> Result<String, Error> {
-    let path = dir.join("config.json");
-    operations::files::write_json(&path, options)?;
-    path.into_os_string().into_string().map_err(|path| Error::NotUtf8(path.into()))
 }
 
 async fn wait_for_servers(layout: &Layout, cluster: &Cluster, probe: &Probe) -> Result<(), Error> {
