@@ -146,12 +146,13 @@ pub(crate) fn claim_for_agent(config: &Config) -> Result<(), Error> {
 pub(crate) fn create_public_parents(path: &Path) -> Result<(), FileError> {
     let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.exists();
     let missing: Vec<&Path> = path.ancestors().skip(1).take_while(is_missing).collect();
-    for dir in missing.into_iter().rev() {
-        fs::create_dir_all(dir)
-            .and_then(|()| fs::set_permissions(dir, fs::Permissions::from_mode(0o755)))
-            .map_err(failed("create directory", dir))?;
-    }
-    Ok(())
+    missing.into_iter().rev().try_for_each(create_public_dir)
+}
+
+/// Creates a directory with mode 0755, regardless of the umask.
+pub(crate) fn create_public_dir(dir: &Path) -> Result<(), FileError> {
+    fs::create_dir_all(dir).map_err(failed("create directory", dir))?;
+    fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).map_err(failed("change the mode of", dir))
 }
 
 /// Returns whether [`remove`] could delete any files. Empty directories, such as those on a newly mounted

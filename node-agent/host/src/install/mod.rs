@@ -11,7 +11,6 @@ mod uninstall;
 
 use std::{
     fs,
-    os::unix::fs::PermissionsExt as _,
     path::Path,
     process::{Command, Stdio},
     time::{Duration, Instant},
@@ -36,6 +35,7 @@ pub use uninstall::{Consent, LEFT, QuorumError, Refusal, uninstall};
 
 use crate::{
     config::{self, Config, Role},
+    data_dir::create_public_dir,
     service::{self, BINARY, UNIT},
 };
 
@@ -392,12 +392,6 @@ fn is_same_file(a: &Path, b: &Path) -> bool {
     use std::os::unix::fs::MetadataExt as _;
     let identity = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
     identity(a).is_some() && identity(a) == identity(b)
-}
-
-/// Creates a directory with mode 0755, regardless of the umask.
-fn create_public_dir(dir: &Path) -> Result<(), kontiki::FileError> {
-    fs::create_dir_all(dir).map_err(failed("create directory", dir))?;
-    fs::set_permissions(dir, fs::Permissions::from_mode(0o755)).map_err(failed("change the mode of", dir))
 }
 
 #[cfg(test)]

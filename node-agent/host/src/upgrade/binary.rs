@@ -33,9 +33,7 @@ pub(super) fn path(spec: &Spec) -> Result<PathBuf, Error> {
 
 /// Creates the upgrade directory, readable by the unprivileged server.
 pub(super) fn create_directory() -> Result<(), Error> {
-    let created = fs::create_dir_all(DIRECTORY)
-        .and_then(|()| fs::set_permissions(DIRECTORY, Permissions::from_mode(0o755)));
-    Ok(created.map_err(failed("create directory", DIRECTORY))?)
+    Ok(crate::data_dir::create_public_dir(Path::new(DIRECTORY))?)
 }
 
 /// Computes the SHA-256 of a file on a blocking thread, so that the supervisor stays responsive.
