@@ -164,25 +164,21 @@ impl Selection {
 
 impl History {
     pub fn run(self) -> anyhow::Result<()> {
-        print(&program::block_on(Box::pin(self.output_lines()))??);
-        Ok(())
+        program::block_on(Box::pin(self.show()))?
     }
 
-    async fn output_lines(&self) -> anyhow::Result<Vec<String>> {
+    async fn show(&self) -> anyhow::Result<()> {
         let (api, mut query) = self.selection.open(self.all_namespaces).await?;
         if self.purge {
             let done: wire::Purged = call_endpoint(&api, Method::POST, "purge", &query).await?;
-            return if self.output.is_json() {
-                as_json(&done)
-            } else {
-                let mut lines = vec![format!("Old values erased: {}", done.purged)];
-                if let count @ 1.. = done.differing_copies {
-                    lines.push(format!(
-                        "Work objects with a different value: {count}. Purge again after they are updated."
-                    ));
-                }
-                Ok(lines)
-            };
+            if self.output.is_json() {
+                return print_json(&done);
+            }
+            println!("Old values erased: {}", done.purged);
+            if let count @ 1.. = done.differing_copies {
+                println!("Work objects with a different value: {count}. Purge again after they are updated.");
+            }
+            return Ok(());
         }
         add(&mut query, &[("from", &self.from), ("to", &self.to)], &[("all", self.all)]);
         let limit = usize::try_from(self.limit)?;
@@ -195,20 +191,20 @@ impl History {
             entries.extend(page.items);
             before = page.next.map(|revision| revision.to_string());
             if before.is_none() || entries.len() >= limit {
-                break (page.oldest, page.gaps.iter().map(ToString::to_string).collect::<Vec<_>>());
+                break (page.oldest, page.gaps);
             }
         };
         if self.output.is_json() {
             gaps.iter().for_each(|gap| eprintln!("{gap}"));
-            return as_json(&entries);
-        }
-        if entries.is_empty() && !gaps.is_empty() {
-            return Ok(
-                [gaps, vec!["The retained history has no entries visible to you.".to_owned()]].concat()
-            );
+            return print_json(&entries);
         }
         if entries.is_empty() {
-            return Ok(vec![format!("No changes visible to you. History is retained since {oldest:.0}.")]);
+            gaps.iter().for_each(print_line);
+            match gaps.is_empty() {
+                true => println!("No changes visible to you. History is retained since {oldest:.0}."),
+                false => println!("The retained history has no entries visible to you."),
+            }
+            return Ok(());
         }
         let user = |entry: &wire::Entry| match (entry.user.as_str(), entry.impersonator.as_str()) {
             ("", _) => "(unknown)".to_owned(),
@@ -224,59 +220,54 @@ impl History {
             let (time, what) = (format!("{:.0}", entry.time), describe_change(entry.action, &entry.object));
             table.row(&[&entry.revision, &time, &user(entry), &what]);
         }
-        let mut lines = table.lines();
-        for (row, entry) in lines.split_off(1).into_iter().zip(&entries) {
-            lines.push(row);
-            lines.extend(details(&entry.fields, entry.note.as_deref()));
+        let lines = table.lines();
+        print_line(&lines[0]);
+        for (row, entry) in lines[1..].iter().zip(&entries) {
+            print_line(row);
+            print_details(&entry.fields, entry.note.as_deref());
         }
-        lines.extend(gaps);
+        gaps.iter().for_each(print_line);
         if before.is_some() {
-            lines.push("There may be older entries: raise --limit.".to_owned());
+            println!("There may be older entries: raise --limit.");
         }
-        Ok(lines)
+        Ok(())
     }
 }
 
 impl Diff {
     pub fn run(self) -> anyhow::Result<()> {
-        print(&program::block_on(Box::pin(self.output_lines()))??);
-        Ok(())
+        program::block_on(Box::pin(self.show()))?
     }
 
-    async fn output_lines(&self) -> anyhow::Result<Vec<String>> {
+    async fn show(&self) -> anyhow::Result<()> {
         let (api, mut query) = self.selection.open(self.all_namespaces).await?;
         query.push("from", self.from.as_str());
         add(&mut query, &[("to", &self.to)], &[("all", self.all)]);
         let diff: wire::Diff = call_endpoint(&api, Method::GET, "diff", &query).await?;
         if self.output.is_json() {
-            return as_json(&diff);
+            return print_json(&diff);
         }
-        let mut lines = Vec::new();
         if diff.clamped {
-            lines.push(format!(
-                "The cluster's history starts at {:.0}, so the comparison starts there.",
-                diff.from
-            ));
+            println!("The cluster's history starts at {:.0}, so the comparison starts there.", diff.from);
         }
         for item in &diff.items {
             let by =
                 if item.users.is_empty() { String::new() } else { format!(" by {}", item.users.join(", ")) };
-            lines.push(format!("{}{by}", describe_change(item.action, &item.object)));
-            lines.extend(details(&item.fields, item.note.as_deref()));
+            print_line(format!("{}{by}", describe_change(item.action, &item.object)));
+            print_details(&item.fields, item.note.as_deref());
         }
         if diff.items.is_empty() && diff.unread.is_empty() && !diff.truncated {
-            lines.push("No differences visible to you.".to_owned());
+            println!("No differences visible to you.");
         }
         if !diff.unread.is_empty() {
-            lines.push(format!("Older changes are no longer retained for: {}.", diff.unread.join(", ")));
+            print_line(format!("Older changes are no longer retained for: {}.", diff.unread.join(", ")));
         }
         if diff.truncated {
-            lines.push(
+            println!(
                 "Too many changes; the oldest were omitted. Select a namespace or a shorter time range."
-                    .to_owned(),
             );
         }
-        Ok(lines)
+        Ok(())
     }
 }
 
@@ -317,7 +308,10 @@ fn restore(
         add(&mut query, values, flags);
         call_endpoint::<Report>(&api, Method::POST, command, &query).await
     }))??;
-    print(&if json { as_json(&report)? } else { describe(&report) });
+    match json {
+        true => print_json(&report)?,
+        false => print_report(&report),
+    }
     if command == "rollback" && report.dry_run && !report.steps.is_empty() && !json {
         println!(
             "To apply this only if these objects remain unchanged: --unchanged-since {}",
@@ -335,9 +329,9 @@ fn restore(
     Ok(())
 }
 
-fn describe(report: &Report) -> Vec<String> {
+fn print_report(report: &Report) {
     let time = jiff::Timestamp::from_second(report.time.as_second()).unwrap_or(report.time);
-    let mut lines = vec![format!("As of {}:", registry::past::Point { revision: report.revision, time })];
+    println!("As of {}:", registry::past::Point { revision: report.revision, time });
     for step in &report.steps {
         let verb = match (step.action, report.dry_run) {
             _ if step.error.is_some() && !step.partial => "FAILED",
@@ -349,18 +343,14 @@ fn describe(report: &Report) -> Vec<String> {
             (Verb::Delete, false) => "deleted",
             (Verb::Delete, true) => "would delete",
         };
-        lines.push(format!(
-            "{verb} {}{}",
-            name(&step.object),
-            if step.partial { " (INCOMPLETE)" } else { "" }
-        ));
-        lines.extend(details(&step.fields, step.error.as_deref()));
-        lines.extend(step.note.iter().map(|note| format!("    {note}")));
+        let suffix = if step.partial { " (INCOMPLETE)" } else { "" };
+        print_line(format!("{verb} {}{suffix}", name(&step.object)));
+        print_details(&step.fields, step.error.as_deref());
+        step.note.iter().for_each(|note| print_line(format!("    {note}")));
     }
     if report.steps.is_empty() {
-        lines.push("Nothing to do.".to_owned());
+        println!("Nothing to do.");
     }
-    lines
 }
 
 fn add(query: &mut Query, values: &[(&str, &Option<String>)], flags: &[(&str, bool)]) {
@@ -408,23 +398,22 @@ fn name(object: &Object) -> String {
     }
 }
 
-fn details(fields: &Fields, note: Option<&str>) -> Vec<String> {
+fn print_details(fields: &Fields, note: Option<&str>) {
     let value = |value: &Option<Value>| value.as_ref().map_or("(none)".to_owned(), Value::to_string);
     let changes = fields.changes.iter().map(|field| match field.hidden {
         true => format!("{}: (hidden)", field.path),
         false => format!("{}: {} -> {}", field.path, value(&field.old), value(&field.new)),
     });
     let more = (fields.omitted > 0).then(|| format!("and {} more fields", fields.omitted));
-    changes.chain(more).chain(note.map(str::to_owned)).map(|line| format!("    {line}")).collect()
+    changes.chain(more).chain(note.map(str::to_owned)).for_each(|line| print_line(format!("    {line}")));
 }
 
-fn as_json(value: &impl serde::Serialize) -> anyhow::Result<Vec<String>> {
-    Ok(serde_json::to_string_pretty(value)?.lines().map(str::to_owned).collect())
+fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
+    serde_json::to_string_pretty(value)?.lines().for_each(print_line);
+    Ok(())
 }
 
-/// Prints `lines` with control characters replaced, because names and values are untrusted.
-fn print(lines: &[String]) {
-    for line in lines {
-        println!("{}", line.replace(char::is_control, "\u{fffd}"));
-    }
+/// Prints a line with control characters replaced, because names and values are untrusted.
+fn print_line(line: impl ToString) {
+    println!("{}", line.to_string().replace(char::is_control, "\u{fffd}"));
 }
