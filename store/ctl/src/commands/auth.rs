@@ -29,19 +29,18 @@ pub enum Command {
 /// Runs a command.
 #[boxed]
 pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), Error> {
+    let (Command::Enable(global) | Command::Disable(global) | Command::Status(global)) = &command;
+    let mut client = AuthClient::new(global.connection.connect().await?);
     match command {
-        Command::Enable(global) => {
-            let mut client = AuthClient::new(global.connection.connect().await?);
+        Command::Enable(_) => {
             let response = enable(&mut client).await?;
             global.print_done("Authentication Enabled\n", response.header.as_ref(), out)
         }
-        Command::Disable(global) => {
-            let mut client = AuthClient::new(global.connection.connect().await?);
+        Command::Disable(_) => {
             let response = client.auth_disable(pb::AuthDisableRequest {}).await?.into_inner();
             global.print_done("Authentication Disabled\n", response.header.as_ref(), out)
         }
-        Command::Status(global) => {
-            let mut client = AuthClient::new(global.connection.connect().await?);
+        Command::Status(_) => {
             let response = client.auth_status(pb::AuthStatusRequest {}).await?.into_inner();
             let simple = format!(
                 "Authentication Status: {}\nAuthRevision: {}\n",

@@ -5,6 +5,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 use proto::etcd::etcdserverpb as pb;
+use proto::etcd::etcdserverpb::kv_client::KvClient;
 use store::limits::RECORD_BYTES_MAX;
 use tokio::io::{AsyncBufRead, AsyncReadExt};
 
@@ -75,24 +76,19 @@ pub async fn run(
             let request = global.connection.within_size_limit(get.request()?)?;
             let response = match at {
                 Some(at) => kv_history::range_at(&global.connection, request, &at).await?,
-                None => {
-                    let channel = global.connection.connect().await?;
-                    global.connection.kv_client(channel).range(request).await?.into_inner()
-                }
+                None => global.connection.kv_client().await?.range(request).await?.into_inner(),
             };
             global.print(&kv_responses::get(&response, get.style(global.hex)), out)
         }
         Command::Put { global, put } => {
             let typed = if put.needs_input() { Some(value_from(input).await?) } else { None };
             let request = global.connection.within_size_limit(put.request(typed)?)?;
-            let channel = global.connection.connect().await?;
-            let response = global.connection.kv_client(channel).put(request).await?.into_inner();
+            let response = global.connection.kv_client().await?.put(request).await?.into_inner();
             global.print(&kv_responses::put(&response, global.style()), out)
         }
         Command::Del { global, del } => {
             let request = global.connection.within_size_limit(del.request()?)?;
-            let channel = global.connection.connect().await?;
-            let response = global.connection.kv_client(channel).delete_range(request).await?.into_inner();
+            let response = global.connection.kv_client().await?.delete_range(request).await?.into_inner();
             global.print(&kv_responses::delete(&response, global.style()), out)
         }
         Command::Watch { global, watch } => watch::run(&global, watch, input, out).await,
@@ -102,7 +98,7 @@ pub async fn run(
                 true => global.connection.connect_without_timeout().await?,
                 false => global.connection.connect().await?,
             };
-            let response = global.connection.kv_client(channel).compact(request).await?.into_inner();
+            let response = KvClient::new(channel).compact(request).await?.into_inner();
             global.print_done(format!("compacted revision {revision}\n"), response.header.as_ref(), out)
         }
     }

@@ -65,7 +65,7 @@ pub enum Command {
 pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     match command {
         Command::Grant { global, ttl } => {
-            let mut client = global.connection.lease_client(global.connection.connect().await?);
+            let mut client = global.connection.lease_client().await?;
             let response = client.lease_grant(pb::LeaseGrantRequest { ttl, id: 0 }).await;
             let response = response.map_err(|status| failed_to("grant", &status))?.into_inner();
             let mut message = header(response.header.as_ref());
@@ -77,19 +77,19 @@ pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), E
             global.print(&Output::new(simple, message, fields).with_protobuf(&response), out)
         }
         Command::Revoke { global, lease } => {
-            let mut client = global.connection.lease_client(global.connection.connect().await?);
+            let mut client = global.connection.lease_client().await?;
             let response = client.lease_revoke(pb::LeaseRevokeRequest { id: lease }).await;
             let response = response.map_err(|status| failed_to("revoke", &status))?.into_inner();
             global.print_done(format!("lease {lease:016x} revoked\n"), response.header.as_ref(), out)
         }
         Command::Timetolive { global, lease, keys } => {
-            let mut client = global.connection.lease_client(global.connection.connect().await?);
+            let mut client = global.connection.lease_client().await?;
             let request = pb::LeaseTimeToLiveRequest { id: lease, keys };
             let response = client.lease_time_to_live(request).await?.into_inner();
             global.print(&time_to_live(&global, &response, keys), out)
         }
         Command::List(global) => {
-            let mut client = global.connection.lease_client(global.connection.connect().await?);
+            let mut client = global.connection.lease_client().await?;
             let response = client.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner();
             let ids = response.leases.iter().map(|lease| lease.id);
             let mut fields = global.fields(response.header.as_ref());
@@ -181,7 +181,7 @@ async fn keep_alive_on_one(
     let lost = || Error::Failed("the member no longer accepts requests".to_owned());
     let request = pb::LeaseKeepAliveRequest { id: lease };
     requests.send(request).await.map_err(|_| lost())?;
-    let mut client = global.connection.lease_client(global.connection.connect().await?);
+    let mut client = global.connection.lease_client().await?;
     let mut responses = client.lease_keep_alive(queue).await?.into_inner();
     while let Some(response) = responses.message().await? {
         if response.ttl <= 0 {

@@ -91,10 +91,10 @@ pub async fn run(mirror: MakeMirror, out: &mut (dyn Write + Send)) -> Result<(),
 
 async fn copy(mirror: &MakeMirror, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let mut source_flags = mirror.connection.resolved().await?;
-    let source = source_flags.connect().await?;
+    let source = source_flags.kv_client().await?;
     let destination = mirror.destination().resolved().await?;
     let mut copy = Copy {
-        keys: destination.kv_client(destination.connect().await?),
+        keys: destination.kv_client().await?,
         destination,
         renaming: mirror.renaming(),
         ops_max: usize::try_from(mirror.max_txn_ops).unwrap_or(usize::MAX),
@@ -103,7 +103,7 @@ async fn copy(mirror: &MakeMirror, out: &mut (dyn Write + Send)) -> Result<(), E
     };
     let revision = match mirror.rev {
         rev if rev > 0 => rev - 1,
-        _ => copy.copy_existing(source_flags.kv_client(source), &mirror.prefix).await?,
+        _ => copy.copy_existing(source, &mirror.prefix).await?,
     };
     let mut next = revision + 1;
     let mut backoff = RETRY.backoff();
@@ -252,7 +252,7 @@ impl Copy {
             ..Default::default()
         };
         // Reconnect to both clusters, because an earlier error does not identify which one failed.
-        self.keys = self.destination.kv_client(self.destination.connect().await?);
+        self.keys = self.destination.kv_client().await?;
         let mut stream = Stream::open(source, RequestUnion::CreateRequest(create)).await?;
         let mut count = tokio::time::interval(COUNT_INTERVAL);
         count.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -66,8 +66,7 @@ pub async fn run(
     announce("failure requests (get, put, del)")?;
     let failure = lines(&mut input, request).await?;
     let request = global.connection.within_size_limit(pb::TxnRequest { compare, success, failure })?;
-    let channel = global.connection.connect().await?;
-    let response = global.connection.kv_client(channel).txn(request).await?.into_inner();
+    let response = global.connection.kv_client().await?.txn(request).await?.into_inner();
     global.print(&kv_responses::txn(&response, global.style()), out)
 }
 

@@ -224,11 +224,10 @@ impl Stream {
     pub async fn open(connection: &ConnectionFlags, first: RequestUnion) -> Result<Self, Error> {
         let (requests, queue) = mpsc::channel(REQUESTS_QUEUED_MAX);
         requests.send(connection.within_size_limit(message(first))?).await.map_err(|_| not_sent())?;
-        let channel = connection.connect().await?;
         let mut queue = Request::new(ReceiverStream::new(queue));
         // Require a leader, so that a partitioned member cancels the watch instead of going silent.
         queue.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        let responses = connection.watch_client(channel).watch(queue).await?.into_inner();
+        let responses = connection.watch_client().await?.watch(queue).await?.into_inner();
         Ok(Self { requests, responses })
     }
 

@@ -162,19 +162,19 @@ impl ConnectionFlags {
         self.connect_within(None).await
     }
 
-    /// Creates a KV client that accepts responses up to `--max-recv-bytes`.
-    pub fn kv_client(&self, channel: AuthenticatedChannel) -> KvClient<AuthenticatedChannel> {
-        KvClient::new(channel).max_decoding_message_size(self.response_bytes_max())
+    /// Connects a KV client that accepts responses up to `--max-recv-bytes`.
+    pub async fn kv_client(&self) -> Result<KvClient<AuthenticatedChannel>, Error> {
+        Ok(KvClient::new(self.connect().await?).max_decoding_message_size(self.response_bytes_max()))
     }
 
-    /// Creates a Watch client that accepts responses up to `--max-recv-bytes`.
-    pub fn watch_client(&self, channel: AuthenticatedChannel) -> WatchClient<AuthenticatedChannel> {
-        WatchClient::new(channel).max_decoding_message_size(self.response_bytes_max())
+    /// Connects a Watch client that accepts responses up to `--max-recv-bytes`.
+    pub async fn watch_client(&self) -> Result<WatchClient<AuthenticatedChannel>, Error> {
+        Ok(WatchClient::new(self.connect().await?).max_decoding_message_size(self.response_bytes_max()))
     }
 
-    /// Creates a Lease client that accepts responses up to `--max-recv-bytes`.
-    pub fn lease_client(&self, channel: AuthenticatedChannel) -> LeaseClient<AuthenticatedChannel> {
-        LeaseClient::new(channel).max_decoding_message_size(self.response_bytes_max())
+    /// Connects a Lease client that accepts responses up to `--max-recv-bytes`.
+    pub async fn lease_client(&self) -> Result<LeaseClient<AuthenticatedChannel>, Error> {
+        Ok(LeaseClient::new(self.connect().await?).max_decoding_message_size(self.response_bytes_max()))
     }
 
     /// The maximum response size in bytes.
