@@ -14,6 +14,8 @@ use std::{
 
 use futures::{FutureExt as _, future::LocalBoxFuture};
 use kontiki::{program, testing};
+use operations::files;
+use tempfile::TempPath;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Interval between checks of the parent process. `PR_SET_PDEATHSIG` is unsuitable, because it fires when the
@@ -122,7 +124,7 @@ async fn serve(cluster: testing::Builder, path: Option<&Path>, reads_commands: b
     // Joining lines is safe, because JSON strings contain no raw line breaks. A single line tells the reader
     // when the output is complete.
     let kubeconfig = cluster.kubeconfig().lines().map(str::trim).collect::<String>() + "\n";
-    let _file = path.map(|path| TemporaryFile::write(path, &kubeconfig)).transpose()?;
+    let _file = path.map(|path| write_temporary(path, &kubeconfig)).transpose()?;
     print(&kubeconfig)?;
     if reads_commands {
         let mut lines = commands::read();
@@ -144,19 +146,8 @@ fn print(text: &str) -> Result<(), Error> {
     io::stdout().write_all(text.as_bytes()).and_then(|()| io::stdout().flush()).map_err(Error::Output)
 }
 
-/// A file that is deleted when this is dropped.
-struct TemporaryFile(PathBuf);
-
-impl TemporaryFile {
-    fn write(path: &Path, text: &str) -> Result<Self, kontiki::FileError> {
-        operations::files::export_private(path, text.as_bytes())?;
-        Ok(Self(path.to_owned()))
-    }
-}
-
-impl Drop for TemporaryFile {
-    fn drop(&mut self) {
-        // The test may have deleted its directory already.
-        _ = fs::remove_file(&self.0);
-    }
+/// Writes a file that is deleted when the result is dropped.
+fn write_temporary(path: &Path, text: &str) -> Result<TempPath, kontiki::FileError> {
+    files::export_private(path, text.as_bytes())?;
+    TempPath::try_from_path(path).map_err(files::failed("resolve", path))
 }

@@ -6,7 +6,7 @@ use std::pin::Pin;
 
 use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 use http_body::Body;
 use tower::Service;
 
@@ -43,18 +43,14 @@ pub async fn run(
     out.flush()?;
     let value = Bytes::from(vec![0; VALUE_BYTES]);
     let turns = (0..clients.len()).cycle().take(keys);
-    let mut writes = futures::stream::iter(turns)
+    let writes = futures::stream::iter(turns)
         .map(|turn| {
             let mut client = clients[turn].clone();
             let request = put(prefix, KEY_BYTES, &value);
             async move { client.put(request).await.map(drop) }
         })
         .buffer_unordered(clients.len());
-    let mut written = Ok(());
-    while let (Ok(()), Some(write)) = (&written, writes.next().await) {
-        written = write;
-    }
-    drop(writes);
+    let written = writes.try_collect::<()>().await;
     let after = resident_bytes(check).await;
     check.clean_up(prefix, out).await?;
     written?;
