@@ -19,7 +19,7 @@ use super::{
 use crate::{
     authn::Identity,
     limits,
-    webhook::{Endpoints, ResolveError, ServiceResolver as _},
+    webhook::{Endpoints, ResolveError},
 };
 
 fn caller() -> Caller {
@@ -46,7 +46,8 @@ pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown
                 match identity::load_or_create(&aggregator.registry, &caller(), &trusted).await {
                     Ok(identity) => {
                         aggregator.identity.store(Arc::new(Some(identity)));
-                        aggregator.clients.forget();
+                        // Drop all clients, so that new connections use the new client certificate.
+                        aggregator.clients.clear();
                         (issued_at, published) = (jiff::Timestamp::now(), trusted);
                     }
                     Err(why) => tracing::debug!(%why, "no certificate for extension servers yet"),

@@ -12,7 +12,6 @@
 //! `kube-system/extension-apiserver-authentication`.
 
 mod availability;
-mod clients;
 mod discovery;
 mod identity;
 pub mod openapi;
@@ -30,16 +29,19 @@ pub use availability::{catch_up, follow};
 pub use discovery::{group_versions, resources};
 pub(crate) use proxy::{call, get, serve};
 
-use self::{clients::Clients, identity::FrontProxy};
+use self::identity::FrontProxy;
 use crate::{
     dialer::Dialer,
-    webhook::{Endpoints, Service},
+    limits,
+    webhook::{Connector, Service, lru::LruCache},
 };
 
 /// Clients, discovery cache and availability state for extension servers.
 pub struct Aggregator {
     registry: Registry,
-    clients: Clients,
+    connector: Connector,
+    /// One HTTP client, with its own connection pool, per extension server.
+    clients: LruCache<Backend, http_client::Client>,
     /// The front-proxy certificate, loaded or created at startup. No requests are sent until it is set.
     identity: ArcSwap<Option<FrontProxy>>,
     /// The result of the last probe of each extension server, by group and version.
@@ -80,7 +82,8 @@ impl Aggregator {
     pub fn new(registry: &Registry, dialer: Arc<Dialer>) -> Self {
         Self {
             registry: registry.clone(),
-            clients: Clients::new(Arc::new(Endpoints::new(registry.downgrade())), dialer),
+            connector: Connector::new(registry, dialer),
+            clients: LruCache::new(limits::AGGREGATED_CLIENTS_MAX),
             identity: ArcSwap::from_pointee(None),
             discovered: Mutex::default(),
             outages: Mutex::default(),

@@ -3,14 +3,20 @@
 //! As in Kubernetes, proxy errors are returned as plain text instead of a `Status`. Clients generate their
 //! own error message for such responses.
 
+use std::sync::Arc;
+
 use api::Status;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
 use http_body_util::{BodyExt as _, Full, Limited};
+use http_client::{
+    Client,
+    tls::{Trust, resolver},
+};
 use hyper::body::Incoming;
 use tonic::body::Body as RequestBody;
 
-use super::{Aggregator, Backend, ExtensionServer};
+use super::{Aggregator, Backend, ExtensionServer, identity::FrontProxy};
 use crate::{
     authn::Identity,
     connect::{forwarding, tunnel},
@@ -18,7 +24,7 @@ use crate::{
     limits,
     reply::{self, Body, BoxError, Reply, Response},
     rest,
-    webhook::failure,
+    webhook::{Connector, failure},
 };
 
 /// Proxies a request to the extension server and returns its response.
@@ -159,8 +165,23 @@ async fn send(
     let identity = aggregator.identity.load_full();
     let identity =
         identity.as_ref().as_ref().ok_or("this server has no certificate for extension servers yet")?;
-    let client = aggregator.clients.of(backend, identity)?;
+    let client = aggregator.clients.get(backend, || new_client(&aggregator.connector, backend, identity))?;
     client.request(request).await.map_err(|why| failure::explain(&why))
+}
+
+/// Creates a client for `backend`, which authenticates with `identity`.
+fn new_client(connector: &Connector, backend: &Backend, identity: &FrontProxy) -> Result<Client, String> {
+    let trust = match backend.insecure {
+        true => Trust::insecure(),
+        false if backend.bundle.trim_ascii().is_empty() => Trust::system(),
+        false => Trust::bundle(&backend.bundle).map_err(|why| why.to_string())?,
+    };
+    let own =
+        resolver(identity.certificates.clone(), identity.key.clone_key()).map_err(|why| why.to_string())?;
+    Ok(Client::builder(Arc::new(trust.builder().with_client_cert_resolver(own)))
+        .dial(connector.dial(Some(backend.service.clone())))
+        .connect_timeout(limits::HANDSHAKE_TIMEOUT)
+        .build())
 }
 
 /// Encodes the user as `X-Remote-*` headers. Fails if any header is invalid, because omitting it could change

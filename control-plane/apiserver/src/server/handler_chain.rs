@@ -81,8 +81,8 @@ impl HandlerChain {
         registry.set_authorization(Arc::new(authorizer.for_expressions()));
         let (lifecycle, metrics) = (Arc::new(Lifecycle::default()), Arc::new(Metrics::new()));
         let dialer = Arc::new(Dialer::new(metrics.tunnels.clone()));
-        let services = Arc::new(webhook::Endpoints::new(registry.downgrade()));
-        registry.set_webhooks(Arc::new(webhook::Caller::new(services, dialer.clone())));
+        let connector = webhook::Connector::new(&registry, dialer.clone());
+        registry.set_webhooks(Arc::new(webhook::Caller::new(connector)));
         let (auditor, audit_webhook) = Auditor::open(&options.audit, &metrics)?;
         if let Some(audit_webhook) = audit_webhook {
             // Spawn the audit webhook sender outside the task set, because it must outlive all other

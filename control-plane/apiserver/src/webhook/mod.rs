@@ -9,43 +9,83 @@
 //! the responses.
 
 pub(crate) mod cache;
-mod clients;
-pub(crate) mod connect;
+mod connect;
 mod destination;
 pub(crate) mod failure;
 pub(crate) mod kubeconfig;
 pub(crate) mod lru;
 mod service;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt, Limited};
+use http_client::tls::Trust;
 use registry::outbound::{CallError, Webhooks};
+use rustls::ClientConfig;
 use serde_json::Value;
+use tokio::sync::Semaphore;
 
+pub use connect::Connector;
 pub use destination::Service;
-pub use service::{Endpoints, ResolveError, ServiceResolver};
+pub use service::{Endpoints, ResolveError};
 
-use self::{clients::Clients, destination::Destination};
-use crate::{dialer::Dialer, limits, reply::JSON};
+use self::{destination::Destination, lru::LruCache};
+use crate::{limits, reply::JSON};
 
 /// Calls webhooks.
 pub struct Caller {
-    clients: Clients,
+    connector: Connector,
+    /// One client per webhook endpoint, up to [`limits::WEBHOOK_CLIENTS_MAX`].
+    clients: LruCache<Key, Arc<Client>>,
+    /// The TLS configuration with the system roots, loaded on first use.
+    system: OnceLock<Arc<ClientConfig>>,
+}
+
+/// The cache key of a client.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Key {
+    authority: String,
+    service: Option<Service>,
+    bundle: Vec<u8>,
+}
+
+/// An HTTP client with its connection pool.
+struct Client {
+    http: http_client::Client,
+    /// Limits concurrent calls.
+    permits: Semaphore,
 }
 
 impl Caller {
-    /// Creates a webhook client that resolves Services through `services`.
-    pub fn new(services: Arc<dyn ServiceResolver>, dialer: Arc<Dialer>) -> Self {
-        Self { clients: Clients::new(services, dialer) }
+    /// Creates a webhook client that connects through `connector`.
+    pub fn new(connector: Connector) -> Self {
+        Self { connector, clients: LruCache::new(limits::WEBHOOK_CLIENTS_MAX), system: OnceLock::new() }
+    }
+
+    /// Returns the client for a destination, creating it if needed.
+    fn client(&self, to: &Destination) -> Result<Arc<Client>, String> {
+        let key =
+            Key { authority: to.authority.clone(), service: to.service.clone(), bundle: to.bundle.clone() };
+        self.clients.get(&key, || {
+            let tls = match to.bundle.as_slice() {
+                [] => Arc::clone(self.system.get_or_init(|| Arc::new(Trust::system().anonymous()))),
+                bundle => Arc::new(Trust::bundle(bundle).map_err(|why| why.to_string())?.anonymous()),
+            };
+            let http =
+                http_client::Client::builder(tls).dial(self.connector.dial(to.service.clone())).build();
+            Ok(Arc::new(Client { http, permits: Semaphore::new(limits::WEBHOOK_CALLS_MAX) }))
+        })
     }
 
     async fn post(&self, destination: &Destination, url: &str, body: Bytes) -> Result<Bytes, CallError> {
         let unreachable = |why: String| CallError::Unreachable { url: url.to_owned(), why };
-        let client = self.clients.of(destination).map_err(unreachable)?;
+        let client = self.client(destination).map_err(unreachable)?;
         let _permit = client.permits.acquire().await.expect("the semaphore is never closed");
         let request = Request::post(url)
             .header(header::CONTENT_TYPE, JSON)

@@ -8,7 +8,7 @@ use api::{
     GroupVersionResource, Reason, Status,
     objects::{Scope, Target},
 };
-use async_trait::async_trait;
+use async_recursion::async_recursion as boxed;
 use registry::{ListOptions, WeakRegistry};
 use serde_json::Value;
 
@@ -30,13 +30,6 @@ pub enum ResolveError {
     Decode(#[from] serde_json::Error),
 }
 
-/// Finds an address for a service.
-#[async_trait]
-pub trait ServiceResolver: Send + Sync {
-    /// Returns the address of a ready endpoint of the Service.
-    async fn resolve(&self, service: &Service) -> Result<dialer::Target, ResolveError>;
-}
-
 /// Selects ready endpoints in round-robin order. Unlike cluster IPs, endpoints are reachable from every
 /// server.
 pub struct Endpoints {
@@ -50,11 +43,10 @@ impl Endpoints {
     pub fn new(registry: WeakRegistry) -> Self {
         Self { registry, turn: AtomicUsize::new(0) }
     }
-}
 
-#[async_trait]
-impl ServiceResolver for Endpoints {
-    async fn resolve(&self, service: &Service) -> Result<dialer::Target, ResolveError> {
+    /// Returns the address of a ready endpoint of the Service.
+    #[boxed]
+    pub async fn resolve(&self, service: &Service) -> Result<dialer::Target, ResolveError> {
         let registry =
             self.registry.upgrade().ok_or_else(|| Status::unavailable("the server is stopping"))?;
         let Service { namespace, name, .. } = service;
