@@ -14,7 +14,6 @@ use bytes::Bytes;
 use fair_share::Budget;
 use futures::{Stream, StreamExt as _, stream::BoxStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
-use http_body_util::{BodyExt as _, Limited};
 use parking_lot::RwLock;
 use registry::Caller;
 use tonic::body::Body as RequestBody;
@@ -191,10 +190,10 @@ impl Services {
             ),
             Some(limit) => {
                 let permit = inflight::wait(&calls, caller).await?;
-                let body = Limited::new(body, limit).collect().await;
+                let body = http_client::read(body, limit).await;
                 let body =
                     body.map_err(|why| Status::bad_request(format!("unable to read the body: {why}")))?;
-                (body.to_bytes(), permit)
+                (body, permit)
             }
         };
         let call = Call {

@@ -14,7 +14,6 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use http::{Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Limited};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::{
@@ -136,8 +135,8 @@ fn fetch_json(
     let fetch = async move {
         let response = sent.map_err(unreachable)?.await.map_err(unreachable)?;
         let status = response.status();
-        let body = Limited::new(response.into_body(), limits::PROVIDER_RESPONSE_BYTES_MAX).collect().await;
-        let body = body.map_err(unreachable)?.to_bytes();
+        let body = http_client::read(response.into_body(), limits::PROVIDER_RESPONSE_BYTES_MAX).await;
+        let body = body.map_err(unreachable)?;
         Ok::<_, Status>((status, api::json::from_slice::<Value>(&body).map_err(unreachable)?))
     };
     let with_timeout = tokio::time::timeout(limits::PROVIDER_TIMEOUT, fetch);

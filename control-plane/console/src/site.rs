@@ -7,10 +7,9 @@ use apiserver::{
     endpoint::{Body, refusal},
     frontend::{Credential, Frontend, Provider, Throttle, tenant},
 };
-use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
 use http::{Method, Request, StatusCode, header};
-use http_body_util::{BodyExt as _, BodyStream, Limited, StreamBody};
+use http_body_util::{BodyExt as _, BodyStream, StreamBody};
 use hyper::body::{Body as _, Incoming};
 use jiff::Timestamp;
 use listener::Permit;
@@ -202,7 +201,11 @@ impl Site {
 
     async fn sign_in(&self, origin: &str, request: Request<Incoming>) -> Result<Response, Status> {
         let (head, body) = request.into_parts();
-        let params: SignIn = api::json::from_slice(&read(body).await?)
+        let reading = http_client::read(body, limits::SIGN_IN_BYTES_MAX);
+        let Ok(Ok(body)) = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, reading).await else {
+            return Err(Status::bad_request("the sign-in request is too large or timed out"));
+        };
+        let params: SignIn = api::json::from_slice(&body)
             .map_err(|why| Status::bad_request(format!("invalid sign-in request: {why}")))?;
         let credential = match &params.verifier {
             Some(verifier) => {
@@ -241,15 +244,6 @@ impl Site {
 
 fn until(body: Body, ended: BoxFuture<'static, ()>) -> Body {
     StreamBody::new(BodyStream::new(body).take_until(ended)).boxed_unsync()
-}
-
-fn read(body: Incoming) -> BoxFuture<'static, Result<Bytes, Status>> {
-    let reading = Limited::new(body, limits::SIGN_IN_BYTES_MAX).collect();
-    let with_timeout = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, reading);
-    let whole = with_timeout.map(|read| Some(read.ok()?.ok()?.to_bytes()));
-    whole
-        .map(|body| body.ok_or_else(|| Status::bad_request("the sign-in request is too large or timed out")))
-        .boxed()
 }
 
 fn json_response(value: &Value) -> Response {

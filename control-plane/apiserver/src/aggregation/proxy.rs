@@ -8,7 +8,7 @@ use std::sync::Arc;
 use api::Status;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::{BodyExt as _, Full};
 use http_client::{
     Client,
     tls::{Trust, resolver},
@@ -148,8 +148,8 @@ pub(super) async fn read(
     request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(reply::JSON));
     let response = send(aggregator, backend, request).await?;
     let code = response.status();
-    let body = Limited::new(response.into_body(), bytes_max).collect().await;
-    Ok((code, body.map_err(|why| format!("reading the response: {why}"))?.to_bytes()))
+    let body = http_client::read(response.into_body(), bytes_max).await;
+    Ok((code, body.map_err(|why| format!("reading the response: {why}"))?))
 }
 
 fn host(backend: &Backend) -> String {

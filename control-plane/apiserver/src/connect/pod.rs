@@ -2,7 +2,7 @@
 
 use api::{Status, meta, objects::Target};
 use http::{Method, Request};
-use http_body_util::{BodyExt, Limited};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use serde_json::Value;
 use tonic::body::Body as RequestBody;
@@ -102,8 +102,8 @@ fn log_query(params: &Query) -> Result<Query, Status> {
 /// Converts a node agent's error response to the corresponding `Status`.
 async fn failure(response: http::Response<Incoming>) -> Status {
     let code = response.status().as_u16();
-    let body = Limited::new(response.into_body(), limits::NODE_RESPONSE_BYTES_MAX).collect().await;
-    let text = body.map(|b| String::from_utf8_lossy(&b.to_bytes()).trim().to_owned()).unwrap_or_default();
+    let body = http_client::read(response.into_body(), limits::NODE_RESPONSE_BYTES_MAX).await;
+    let text = body.map(|b| String::from_utf8_lossy(&b).trim().to_owned()).unwrap_or_default();
     if let Ok(status) = api::json::from_str::<Status>(&text) {
         return status;
     }

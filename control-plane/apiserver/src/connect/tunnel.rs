@@ -13,7 +13,7 @@ use super::{forwarding, node};
 use crate::{
     context::Context,
     limits,
-    reply::{self, Body, BoxError, Reply},
+    reply::{self, Body, Reply},
 };
 
 /// Builds a request with an empty body.
@@ -96,9 +96,8 @@ async fn upgrade_error(response: http::Response<Incoming>) -> Reply {
     if (300..400).contains(&code) {
         return Err(Status::failure(Reason::InternalError, "the node returned a redirect"));
     }
-    let body =
-        http_body_util::Limited::new(response.into_body(), limits::NODE_RESPONSE_BYTES_MAX).collect().await;
-    let bytes = body.map(|b| b.to_bytes()).map_err(|e: BoxError| Status::internal(e))?;
+    let body = http_client::read(response.into_body(), limits::NODE_RESPONSE_BYTES_MAX).await;
+    let bytes = body.map_err(Status::internal)?;
     let text = String::from_utf8_lossy(&bytes).trim().to_owned();
     match api::json::from_slice::<Status>(&bytes) {
         Ok(status) => Err(status),

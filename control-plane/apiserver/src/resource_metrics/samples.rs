@@ -4,7 +4,6 @@ use std::{collections::HashMap, sync::Arc};
 
 use api::Status;
 use http::Method;
-use http_body_util::{BodyExt as _, Limited};
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 
@@ -100,7 +99,7 @@ async fn fetch(metrics: &ResourceMetrics, name: &str) -> Result<String, Status> 
     if !response.status().is_success() {
         return Err(Status::internal(format!("the node agent returned {}", response.status())));
     }
-    let body = Limited::new(response.into_body(), limits::USAGE_BYTES_MAX).collect().await;
-    let body = body.map_err(|why| Status::internal(format!("reading the node's metrics: {why}")))?.to_bytes();
+    let body = http_client::read(response.into_body(), limits::USAGE_BYTES_MAX).await;
+    let body = body.map_err(|why| Status::internal(format!("reading the node's metrics: {why}")))?;
     Ok(String::from_utf8_lossy(&body).into_owned())
 }

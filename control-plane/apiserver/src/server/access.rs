@@ -10,7 +10,7 @@ use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use http::{HeaderValue, Method, Request, header};
-use http_body_util::{BodyExt as _, Limited};
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use registry::{Caller, Registry};
 use serde_json::Value;
@@ -158,7 +158,8 @@ impl Access {
         let request = request.map_err(|why| Status::bad_request(format!("{uri}: {why}")))?;
         let response = self.request(caller, request).await?;
         let code = response.status();
-        let body = read(response.into_body()).await?;
+        let body = http_client::read(response.into_body(), limits::NESTED_RESPONSE_BYTES_MAX).await;
+        let body = body.map_err(Status::internal)?;
         if code.is_success() {
             return api::json::from_slice(&body).map_err(Status::internal);
         }
@@ -196,11 +197,4 @@ fn stopping() -> Status {
 
 fn boxed_body(body: Incoming) -> Body {
     body.map_err(BoxError::from).boxed_unsync()
-}
-
-/// Reads a response body. Boxed, because the compiler cannot prove that a future holding this body is `Send`
-/// for every lifetime.
-fn read(body: Body) -> BoxFuture<'static, Result<Bytes, Status>> {
-    let collecting = Limited::new(body, limits::NESTED_RESPONSE_BYTES_MAX).collect();
-    collecting.map(|read| read.map(|body| body.to_bytes()).map_err(Status::internal)).boxed()
 }

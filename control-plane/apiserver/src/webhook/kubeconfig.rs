@@ -5,7 +5,6 @@ use std::{path::Path, sync::Arc};
 use api::kubeconfig::{self, Context};
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Limited};
 use http_client::{Client, tls::Trust};
 use rustls::ClientConfig;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -73,8 +72,8 @@ impl Endpoint {
         let request = request.body(http_client::full(body)).map_err(|why| why.to_string())?;
         let response = self.client.request(request).await.map_err(|why| failure::explain(&why))?;
         let code = response.status();
-        let body = Limited::new(response.into_body(), limits::REVIEW_RESPONSE_BYTES_MAX).collect().await;
-        Ok((code, body.map_err(|why| format!("reading the response: {why}"))?.to_bytes()))
+        let body = http_client::read(response.into_body(), limits::REVIEW_RESPONSE_BYTES_MAX).await;
+        Ok((code, body.map_err(|why| format!("reading the response: {why}"))?))
     }
 
     /// Posts a review and returns its `status`, retrying transient failures. The caller applies the timeout.

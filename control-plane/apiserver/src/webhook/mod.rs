@@ -24,7 +24,6 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Request, header};
-use http_body_util::{BodyExt, Limited};
 use http_client::tls::Trust;
 use registry::outbound::{CallError, Webhooks};
 use rustls::ClientConfig;
@@ -96,13 +95,12 @@ impl Caller {
         let response =
             client.http.request(request).await.map_err(|why| unreachable(failure::explain(&why)))?;
         let code = response.status().as_u16();
-        let body = Limited::new(response.into_body(), limits::WEBHOOK_RESPONSE_BYTES_MAX).collect().await;
+        let body = http_client::read(response.into_body(), limits::WEBHOOK_RESPONSE_BYTES_MAX).await;
         let body = body.map_err(|why| {
             unreachable(format!(
                 "unexpected error when reading response body. Please retry. Original error: {why}"
             ))
         })?;
-        let body = body.to_bytes();
         if (200..=206).contains(&code) {
             Ok(body)
         } else {

@@ -35,7 +35,6 @@ use api::{GroupVersionResource, Status};
 use apiserver::endpoint::Access;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
-use http_body_util::BodyExt as _;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use registry::Encoded;
@@ -204,12 +203,6 @@ async fn summary(access: &Access, node: &str) -> Result<Summary, Status> {
     if !response.status().is_success() {
         return Err(Status::internal(format!("the agent returned {}", response.status())));
     }
-    let (mut body, mut bytes) = (response.into_body(), Vec::new());
-    while let Some(frame) = body.frame().await {
-        bytes.extend_from_slice(&frame.map_err(Status::internal)?.into_data().unwrap_or_default());
-        if bytes.len() > limits::SUMMARY_BYTES_MAX {
-            return Err(Status::internal("the agent's response is too large"));
-        }
-    }
-    Summary::parse(&bytes)
+    let body = http_client::read(response.into_body(), limits::SUMMARY_BYTES_MAX).await;
+    Summary::parse(&body.map_err(Status::internal)?)
 }

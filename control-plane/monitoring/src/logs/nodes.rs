@@ -7,7 +7,6 @@ use api::{
 use apiserver::endpoint::{self, Access, Body};
 use async_trait::async_trait;
 use bytes::Bytes;
-use http_body_util::BodyExt as _;
 use tokio::sync::Semaphore;
 
 use super::limits;
@@ -62,19 +61,9 @@ impl Nodes for Agents {
     }
 }
 
-async fn read(mut body: Body) -> Result<Vec<u8>, String> {
-    let mut read = Vec::new();
-    while let Some(frame) = body.frame().await {
-        let data = frame
-            .map_err(|why| format!("failed to read the response: {why}"))?
-            .into_data()
-            .unwrap_or_default();
-        if read.len() + data.len() > limits::RESPONSE_BYTES_MAX {
-            return Err("the response is too large".to_owned());
-        }
-        read.extend_from_slice(&data);
-    }
-    Ok(read)
+async fn read(body: Body) -> Result<Bytes, String> {
+    let body = http_client::read(body, limits::RESPONSE_BYTES_MAX).await;
+    body.map_err(|why| format!("failed to read the response: {why}"))
 }
 
 #[cfg(test)]

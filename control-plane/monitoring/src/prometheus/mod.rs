@@ -18,7 +18,7 @@ use api::{GroupVersionResource, Invalid, Status};
 use apiserver::endpoint::{Access, encode};
 use bytes::Bytes;
 use http::Request;
-use http_body_util::{BodyExt as _, Limited};
+use http_body_util::BodyExt as _;
 use http_client::{BoxError, Client, tls::Trust};
 use registry::Caller;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -182,15 +182,8 @@ impl Prometheus {
         if !code.is_success() {
             return Err(format!("status {code}").into());
         }
-        read(body).await
+        http_client::read(body, limits::RESPONSE_BYTES_MAX).await
     }
-}
-
-/// Reads a size-limited body. Boxed because the compiler cannot prove that this future is `Send` when nested
-/// in another.
-fn read(body: http_client::Body) -> futures::future::BoxFuture<'static, Result<Bytes, BoxError>> {
-    let collecting = Limited::new(body, limits::RESPONSE_BYTES_MAX).collect();
-    Box::pin(futures::TryFutureExt::map_ok(collecting, http_body_util::Collected::to_bytes))
 }
 
 impl Row {

@@ -3,12 +3,11 @@
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use http::{HeaderMap, Request, StatusCode};
-use http_body_util::{BodyExt as _, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::{Body, BoxError, full, limits::RESPONSE_HEADERS_MAX};
+use crate::{Body, BoxError, full, limits::RESPONSE_HEADERS_MAX, read};
 
 /// An open connection, with or without TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -84,8 +83,7 @@ fn send(
 ) -> BoxFuture<'static, hyper::Result<Response>> {
     Box::pin(async move {
         let (head, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, body_bytes_max).collect().await;
-        Ok(Response { status: head.status, headers: head.headers, body: body.map(|body| body.to_bytes()) })
+        Ok(Response { status: head.status, headers: head.headers, body: read(body, body_bytes_max).await })
     })
 }
 

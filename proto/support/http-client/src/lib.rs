@@ -33,8 +33,9 @@ mod pool;
 pub mod relay;
 pub mod server;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, combinators::UnsyncBoxBody};
+use bytes::{Bytes, BytesMut};
+use futures::{FutureExt as _, TryFutureExt as _, TryStreamExt as _, future::BoxFuture};
+use http_body_util::{BodyExt as _, Full, Limited, combinators::UnsyncBoxBody};
 
 pub use connection::{Connection, Response, Sender, Stream, exchange, handshake};
 pub use pool::{Builder, Client, Dial};
@@ -49,4 +50,20 @@ pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 /// Creates a request body from in-memory bytes.
 pub fn full(bytes: Bytes) -> Body {
     Full::new(bytes).map_err(|never| -> BoxError { match never {} }).boxed_unsync()
+}
+
+/// Reads a whole body, and fails if it exceeds `bytes_max`. The future is boxed, because the compiler cannot
+/// prove that a future holding a [`Body`] is `Send` for every lifetime.
+pub fn read<B>(body: B, bytes_max: usize) -> BoxFuture<'static, Result<Bytes, BoxError>>
+where
+    B: hyper::body::Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<BoxError>,
+{
+    // Copy each frame, so that many tiny frames take no more memory than their data.
+    let append = |mut whole: BytesMut, data: Bytes| {
+        whole.extend_from_slice(&data);
+        std::future::ready(Ok::<_, BoxError>(whole))
+    };
+    let frames = Limited::new(body, bytes_max).into_data_stream();
+    frames.try_fold(BytesMut::new(), append).map_ok(BytesMut::freeze).boxed()
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use http::{Request, header};
-use http_body_util::{BodyExt, Limited};
 use http_client::{Client, full, tls::Trust};
 use jsonwebtoken::{Algorithm, DecodingKey, jwk::Jwk};
 use serde_json::Value;
@@ -138,8 +137,8 @@ impl Keys {
         if !response.status().is_success() {
             return Err(failed(&response.status()));
         }
-        let body = Limited::new(response.into_body(), limits::ISSUER_RESPONSE_BYTES_MAX).collect().await;
-        api::json::from_slice(&body.map_err(|why| failed(&why))?.to_bytes()).map_err(|why| failed(&why))
+        let body = http_client::read(response.into_body(), limits::ISSUER_RESPONSE_BYTES_MAX).await;
+        api::json::from_slice(&body.map_err(|why| failed(&why))?).map_err(|why| failed(&why))
     }
 }
 
