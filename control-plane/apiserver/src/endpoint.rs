@@ -1,10 +1,10 @@
 //! Non-resource URLs served by the embedding application. The API server authenticates, authorizes and audits
 //! these requests like all others.
 //!
-//! * An [`Endpoint`] serves one path, such as `/kontiki/upgrade`, and requires permission for that path. Its
-//!   requests have no body: all parameters are in the query, so the audit log records them.
-//! * A [`Service`] serves all paths under `/kontiki/v1/NAME`, which every authenticated user can reach. It
-//!   must therefore authorize its own reads and writes, as verbs on resources, through [`Access`].
+//! * A [`Service`] with a name serves all paths under `/kontiki/v1/NAME`, which every authenticated user can
+//!   reach. It must therefore authorize its own reads and writes, as verbs on resources, through [`Access`].
+//! * A [`Service`] for one path, such as `/kontiki/upgrade`, requires permission for that path. Its parameters
+//!   belong in the query, so that the audit log records them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -31,28 +31,8 @@ pub use crate::{
     server::access::{Access, Action},
 };
 
-/// The path prefix of every [`Service`].
+/// The path prefix of every named [`Service`].
 pub const PREFIX: &str = "/kontiki/v1/";
-
-/// An authorized request to an [`Endpoint`].
-#[derive(Clone, Copy)]
-pub struct Request<'a> {
-    /// The authenticated user.
-    pub caller: &'a Caller,
-    /// The lowercase HTTP method, such as `get`.
-    pub verb: &'a str,
-    /// The request path.
-    pub path: &'a str,
-    /// The query parameters.
-    pub query: &'a Query,
-}
-
-/// Handles the requests for one path.
-#[async_trait]
-pub trait Endpoint: Send + Sync {
-    /// Handles a request and returns the response body.
-    async fn serve(&self, request: Request<'_>) -> Result<Bytes, Status>;
-}
 
 /// Handles the requests under one service name. See [`Access::serve`].
 #[async_trait]
@@ -234,12 +214,6 @@ impl Services {
 fn split(path: &str) -> (&str, &str) {
     let path = path.trim_end_matches('/');
     path.strip_prefix(PREFIX).map_or((path, ""), |rest| rest.split_once('/').unwrap_or((rest, "")))
-}
-
-pub(crate) async fn serve(endpoint: &dyn Endpoint, context: &Context) -> Result<Response, Status> {
-    let Context { requester, what, query, .. } = context;
-    let request = Request { caller: &requester.caller, verb: what.verb.as_str(), path: &what.path, query };
-    Ok(reply::bytes(200, "application/octet-stream", endpoint.serve(request).await?))
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ pub(super) fn serve(wiring: &Wiring<'_>, server: &apiserver::Server) -> Option<A
     }
     let controller = plan.options.upgrades.then(|| {
         let endpoint = upgrade::Endpoint::new(plan.options.name.clone(), registry.clone());
-        server.serve_endpoint(upgrade::PATH, Box::new(endpoint));
+        server.handle().access().serve(upgrade::PATH, Arc::new(endpoint));
         Arc::new(upgrade::Controller { members: Box::new(members.clone()) }) as Arc<dyn Plugin>
     });
     if plan.mode.is_persistent() {

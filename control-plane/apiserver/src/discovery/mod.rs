@@ -5,10 +5,7 @@ pub mod groups;
 pub mod health;
 pub mod openapi;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
-};
+use std::sync::{Arc, OnceLock};
 
 use api::{Reason, Status};
 use http::{HeaderValue, header};
@@ -20,7 +17,6 @@ use crate::{
     aggregation::{self, Aggregator},
     authn::Authenticator,
     context::Context,
-    endpoint::{self, Endpoint},
     membership::{self, Membership},
     metrics::Metrics,
     readiness::Readiness,
@@ -32,7 +28,7 @@ use crate::{
 pub const KUBERNETES_VERSION: &str = "1.37.0";
 
 /// The path for inspecting encryption at rest and re-encrypting objects.
-const ENCRYPTION: &str = "/kontiki/encryption";
+pub const ENCRYPTION: &str = "/kontiki/encryption";
 
 /// The state needed to serve non-resource URLs, besides the registry.
 pub struct Handler {
@@ -48,23 +44,8 @@ pub struct Handler {
     pub documents: openapi::Documents,
     /// Adds and removes servers, if the embedding application supports it.
     pub membership: OnceLock<Box<dyn Membership>>,
-    /// Additional endpoints of the embedding application, by path.
-    pub endpoints: RwLock<BTreeMap<&'static str, Arc<dyn Endpoint>>>,
     /// Metrics and health checks of the embedding application.
     pub reports: RwLock<Vec<Arc<dyn Report>>>,
-}
-
-impl Handler {
-    /// Returns the paths of the additional endpoints, which `GET /` does not list.
-    pub fn endpoint_paths(&self) -> Vec<String> {
-        self.endpoints
-            .read()
-            .keys()
-            .copied()
-            .chain([ENCRYPTION, membership::PATH])
-            .map(str::to_owned)
-            .collect()
-    }
 }
 
 /// Serves a non-resource path.
@@ -76,10 +57,6 @@ pub async fn serve(handler: &Handler, context: &Context) -> Reply {
     if path == membership::PATH {
         let membership = handler.membership.get().ok_or_else(Status::no_such_resource)?;
         return membership::serve(membership.as_ref(), context).await;
-    }
-    let embedded = handler.endpoints.read().get(path).cloned();
-    if let Some(embedded) = embedded {
-        return endpoint::serve(embedded.as_ref(), context).await;
     }
     if context.what.verb != "get" && context.what.verb != "head" {
         let message = "the server does not allow this method on the requested resource";

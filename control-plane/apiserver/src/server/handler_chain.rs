@@ -131,7 +131,6 @@ impl HandlerChain {
             metrics,
             documents: Default::default(),
             membership: Default::default(),
-            endpoints: Default::default(),
             reports: Default::default(),
         };
         Ok(Self {

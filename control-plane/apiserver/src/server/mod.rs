@@ -36,11 +36,10 @@ use crate::{
     aggregation,
     authn::{Identity, custom::Authenticator, jwt, token, token_file},
     authz::policy,
-    endpoint::Endpoint,
-    flow_control,
+    discovery, flow_control,
     lifecycle::STOPPED,
     limits,
-    membership::Membership,
+    membership::{self, Membership},
     options::{Options, Pem, PemError},
     report::Report,
     type_checking,
@@ -165,11 +164,6 @@ impl Server {
     /// Adds an authenticator for bearer tokens. Only the first call has an effect.
     pub fn set_authenticator(&self, authenticator: Arc<dyn Authenticator>) {
         self.handle.chain.authenticator.custom.get_or_init(|| authenticator);
-    }
-
-    /// Registers `endpoint` for exactly this path.
-    pub fn serve_endpoint(&self, path: &'static str, endpoint: Box<dyn Endpoint>) {
-        self.handle.chain.discovery.endpoints.write().insert(path, endpoint.into());
     }
 
     /// Returns the listen address, with the actual port if port 0 was configured.
@@ -302,7 +296,7 @@ impl Handle {
     /// The paths of all endpoints and services, which discovery does not list.
     #[doc(hidden)]
     pub fn endpoint_paths(&self) -> Vec<String> {
-        [self.chain.discovery.endpoint_paths(), self.chain.services.paths()].concat()
+        [vec![discovery::ENCRYPTION.into(), membership::PATH.into()], self.chain.services.paths()].concat()
     }
 
     /// Adds metrics to `/metrics` and health checks to `/healthz/plugins`, for as long as the server lives.

@@ -5,11 +5,10 @@ use std::{sync::Weak, time::Duration};
 
 use api::{Reason, Status};
 use apiserver::{
-    endpoint::{self, Endpoint},
+    endpoint::{Call, Service, ServiceResponse},
     pki::CA_CONFIG_MAP,
 };
 use async_trait::async_trait;
-use bytes::Bytes;
 use client::refs;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use proto::etcd::etcdserverpb::Member;
@@ -34,16 +33,15 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Coordinator(pub(super) Weak<Rotator>);
 
 #[async_trait]
-impl Endpoint for Coordinator {
-    async fn serve(&self, request: endpoint::Request<'_>) -> Result<Bytes, Status> {
+impl Service for Coordinator {
+    async fn serve(&self, call: Call) -> Result<ServiceResponse, Status> {
         let rotator = self.0.upgrade().ok_or_else(|| Status::unavailable("the server is stopping"))?;
-        let requested = Request::of(request.query)?;
-        let response = match request.verb {
-            "get" => serde_json::to_vec(&Box::pin(rotator.overview(requested.key)).await?),
-            "post" => serde_json::to_vec(&Box::pin(rotator.step(&requested)).await?),
-            _ => return Err(Status::failure(Reason::MethodNotAllowed, "only GET and POST are allowed")),
-        };
-        Ok(response.map_err(internal)?.into())
+        let requested = Request::of(&call.query)?;
+        match call.method.as_str() {
+            "GET" => ServiceResponse::json(&Box::pin(rotator.overview(requested.key)).await?),
+            "POST" => ServiceResponse::json(&Box::pin(rotator.step(&requested)).await?),
+            _ => Err(Status::failure(Reason::MethodNotAllowed, "only GET and POST are allowed")),
+        }
     }
 }
 

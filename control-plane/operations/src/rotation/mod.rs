@@ -183,7 +183,7 @@ impl Rotator {
     /// cycle.
     pub fn serve(self, server: &apiserver::Server) -> Arc<Self> {
         let rotator = Arc::new(self);
-        server.serve_endpoint(PATH, Box::new(coordinator::Coordinator(Arc::downgrade(&rotator))));
+        server.handle().access().serve(PATH, Arc::new(coordinator::Coordinator(Arc::downgrade(&rotator))));
         rotator
     }
 

@@ -12,7 +12,7 @@
 use std::{collections::BTreeMap, fs::File, os::unix::fs::FileExt, sync::Arc, time::Duration};
 
 use api::{GroupVersionResource, Reason, Status, objects::Target, protected::CLUSTER_INFO};
-use apiserver::endpoint::{self, Query, Request};
+use apiserver::endpoint::{Call, Query, Service, ServiceResponse};
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -33,6 +33,8 @@ const MESSAGE_CHARS_MAX: usize = 300;
 /// concurrency, so a node that reported continuously would starve all other machines and the administrator's
 /// rollback.
 const REPORT_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Maximum concurrent requests. Every machine polls, so this leaves the limiting to priority and fairness.
+const CALLS_MAX: usize = 16 * 1024;
 
 /// The handler for the upgrade endpoint.
 pub struct Endpoint {
@@ -54,24 +56,30 @@ impl RecentReports {
 }
 
 #[async_trait]
-impl endpoint::Endpoint for Endpoint {
-    async fn serve(&self, request: Request<'_>) -> Result<Bytes, Status> {
-        let Request { caller, verb, query, .. } = request;
-        let machine = machine_of(caller, query.get("server").unwrap_or(&self.server))?;
+impl Service for Endpoint {
+    fn calls_max(&self) -> usize {
+        CALLS_MAX
+    }
+
+    async fn serve(&self, call: Call) -> Result<ServiceResponse, Status> {
+        let query = &call.query;
+        let respond = |body: Bytes| ServiceResponse::bytes("application/octet-stream", body);
+        let machine = machine_of(&call.caller, query.get("server").unwrap_or(&self.server))?;
         let upgrade: Upgrade = match self.registry.get(&Upgrade::location(), "").await {
             Err(status) if status.is(Reason::NotFound) && query.get("offset").is_none() => {
-                return Ok("null".into());
+                return Ok(respond("null".into()));
             }
             read => api::json::from_slice(&read?).map_err(Status::internal)?,
         };
-        match (verb, query.get("offset")) {
-            ("get", None) => self.instruct(&upgrade, machine).await,
-            ("get", Some(offset)) => {
+        let body = match (call.method.as_str(), query.get("offset")) {
+            ("GET", None) => self.instruct(&upgrade, machine).await,
+            ("GET", Some(offset)) => {
                 read_part(&upgrade.spec, offset, query.text("length").parse().unwrap_or(PART_BYTES_MAX)).await
             }
-            ("post", _) => self.record(&upgrade, &machine, query).await.map(|()| "null".into()),
+            ("POST", _) => self.record(&upgrade, &machine, query).await.map(|()| "null".into()),
             _ => Err(Status::failure(Reason::MethodNotAllowed, "only GET and POST are allowed here")),
-        }
+        };
+        body.map(respond)
     }
 }
 
