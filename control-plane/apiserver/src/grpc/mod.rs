@@ -92,8 +92,8 @@ pub async fn serve(
         false if is_watch(&request) && requester.node().is_none() => limits::GRPC_WATCH_REQUEST_BYTES_MAX,
         false => limits::GRPC_UNTRUSTED_MESSAGE_BYTES_MAX,
     };
-    let objects = |call| {
-        ObjectsServer::new(service::Objects { call })
+    let objects = |call: Call| {
+        ObjectsServer::new(call)
             .max_decoding_message_size(bytes_max)
             .max_encoding_message_size(limits::GRPC_MESSAGE_BYTES_MAX)
     };
@@ -128,16 +128,13 @@ fn charged(mut upload: Upload, body: RequestBody) -> RequestBody {
 }
 
 fn into_response(outcome: Result<http::Response<tonic::body::Body>, Infallible>) -> Response {
-    match outcome {
-        Ok(response) => response.map(|body| body.map_err(BoxError::from).boxed_unsync()),
-        Err(never) => match never {},
-    }
+    let Ok(response) = outcome;
+    response.map(|body| body.map_err(BoxError::from).boxed_unsync())
 }
 
 /// Builds the gRPC error response for a call rejected before it is decoded.
 pub fn refusal(status: &Status) -> Response {
-    let (parts, body) = convert::failure(status).into_http::<tonic::body::Body>().into_parts();
-    Response::from_parts(parts, body.map_err(BoxError::from).boxed_unsync())
+    into_response(Ok(convert::failure(status).into_http()))
 }
 
 /// The context of one gRPC call: the shared handler and the caller.
