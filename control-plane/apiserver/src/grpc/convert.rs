@@ -109,19 +109,15 @@ fn fence(fence: wire::Fence) -> Fence {
 
 /// Parses a request body, which must be a JSON object within the size limit.
 pub fn body(bytes: &Bytes) -> Result<Value, Status> {
-    if bytes.len() > crate::limits::BODY_BYTES_MAX {
-        let limit = crate::limits::BODY_BYTES_MAX;
-        return Err(Status::failure(
-            Reason::RequestEntityTooLarge,
-            format!("Request entity too large: limit is {limit}"),
-        ));
-    }
     let value = tree(bytes)?;
     if value.is_object() { Ok(value) } else { Err(Status::bad_request("the body is not an object")) }
 }
 
-/// Parses any untrusted JSON value.
+/// Parses any untrusted JSON value within the size limit.
 pub fn tree(bytes: &[u8]) -> Result<Value, Status> {
+    if bytes.len() > crate::limits::BODY_BYTES_MAX {
+        return Err(crate::rest::body::too_large());
+    }
     let parsed = api::schema::parse_json(bytes);
     parsed.map(|parsed| parsed.value).map_err(|e| Status::bad_request(format!("json parse error: {e}")))
 }

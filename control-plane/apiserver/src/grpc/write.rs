@@ -104,9 +104,6 @@ async fn write(
 
 fn read_patch(kind: Type, force: bool, body: &Bytes) -> Result<PatchBody, Status> {
     let value = || convert::tree(body);
-    if body.len() > limits::BODY_BYTES_MAX {
-        convert::body(body)?;
-    }
     Ok(match kind {
         Type::Json => PatchBody::Json(value()?),
         Type::Merge => PatchBody::Merge(value()?),

@@ -32,7 +32,8 @@ pub async fn read(inflight: &Inflight, requester: &Identity, body: RequestBody) 
     Ok(whole.into())
 }
 
-fn too_large() -> Status {
+/// Returns the 413 status for a body that exceeds [`limits::BODY_BYTES_MAX`].
+pub fn too_large() -> Status {
     let limit = limits::BODY_BYTES_MAX;
     Status::failure(Reason::RequestEntityTooLarge, format!("Request entity too large: limit is {limit}"))
 }

@@ -118,7 +118,8 @@ pub fn watch(query: &Query) -> Result<Watch, Status> {
     Ok(Watch { options, from_now: names_no_moment && requested == Some(false) })
 }
 
-fn invalid(kind: &str, cause: Cause) -> Status {
+/// Returns the 422 status for options of this `kind`.
+pub(super) fn invalid(kind: &str, cause: Cause) -> Status {
     Status::invalid("meta.k8s.io", kind, "", vec![cause])
 }
 

@@ -79,6 +79,7 @@ fn read_patch(
     bytes: &[u8],
     options: &WriteOptions,
 ) -> Result<(PatchBody, Vec<String>), Status> {
+    let invalid_options = |cause| options::invalid("PatchOptions", cause);
     let force = context.query.get("force").is_some().then(|| context.query.flag("force"));
     let apply = media == "application/apply-patch+yaml";
     if force.is_some() && !apply {
@@ -112,10 +113,6 @@ fn read_patch(
             return Err(Status::failure(api::Reason::UnsupportedMediaType, message));
         }
     })
-}
-
-fn invalid_options(cause: Cause) -> Status {
-    Status::invalid("meta.k8s.io", "PatchOptions", "", vec![cause])
 }
 
 fn delete_options(context: &Context, bytes: &[u8]) -> Result<Value, Status> {
