@@ -48,9 +48,9 @@ async fn encode(context: &Context, row: &Resource, wanted: Representation, liste
         Encoding::Cbor => return in_cbor(&head, form, listed.items),
         Encoding::Json | Encoding::Protobuf => {}
     }
-    let mut pieces = JsonFrames { head, form, items: listed.items, next: 0, state: State::Head };
+    let mut pieces = JsonFrames { head, form, items: listed.items, next: 0, is_done: false };
     let first = pieces.next_frame().unwrap_or_default();
-    if pieces.state == State::Done {
+    if pieces.is_done {
         return Ok(reply::bytes(200, reply::JSON, first));
     }
     let rest = std::iter::once(first).chain(std::iter::from_fn(move || pieces.next_frame()));
@@ -89,20 +89,14 @@ fn head(row: &Resource, form: &Form, metadata: Value) -> Vec<u8> {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Head,
-    Items,
-    Done,
-}
-
 /// Encodes a JSON list in frames of bounded size.
 struct JsonFrames {
+    /// Empty after the first frame.
     head: Vec<u8>,
     form: Form,
     items: Vec<Arc<Encoded>>,
     next: usize,
-    state: State,
+    is_done: bool,
 }
 
 /// Estimates the buffer capacity for a frame that starts with `items`, so that the buffer rarely needs
@@ -120,19 +114,16 @@ fn frame_bytes(items: &[Arc<Encoded>]) -> usize {
 
 impl JsonFrames {
     fn next_frame(&mut self) -> Option<Bytes> {
-        if self.state == State::Done {
+        if self.is_done {
             return None;
         }
         let now = jiff::Timestamp::now();
         let mut frame = Vec::with_capacity(self.head.len() + frame_bytes(&self.items[self.next..]));
-        if self.state == State::Head {
-            frame.append(&mut self.head);
-            self.state = State::Items;
-        }
+        frame.append(&mut self.head);
         while frame.len() < limits::LIST_FRAME_BYTES {
             let Some(item) = self.items.get(self.next) else {
                 frame.extend_from_slice(b"]}\n");
-                self.state = State::Done;
+                self.is_done = true;
                 break;
             };
             if self.next > 0 {
