@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use api::{Status, objects::Target};
 use futures::{StreamExt as _, stream};
 use prometheus_text::{Format, Kind, Page};
-use registry::{Caller, WriteOptions, bootstrap};
+use registry::{Caller, Registry, WriteOptions, bootstrap};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -135,16 +135,16 @@ impl Aggregator {
 }
 
 /// An APIService backed by an extension server.
-struct Registered {
-    api_service: Value,
+pub(super) struct Registered {
+    pub(super) api_service: Value,
     revision: i64,
     /// Group and version.
-    key: (String, String),
+    pub(super) key: (String, String),
     backend: Backend,
 }
 
-fn registered_services(aggregator: &Aggregator) -> Option<Vec<Registered>> {
-    let all = aggregator.registry.cached(&api_services())?;
+pub(super) fn registered_services(registry: &Registry) -> Option<Vec<Registered>> {
+    let all = registry.cached(&api_services())?;
     let registered = all.iter().filter_map(|found| {
         let api_service = api::json::trusted::from_slice::<Value>(&found.json.bytes()).ok()?;
         let text = |field: &str| api_service["spec"][field].as_str().unwrap_or_default().to_owned();
@@ -157,7 +157,7 @@ fn registered_services(aggregator: &Aggregator) -> Option<Vec<Registered>> {
 /// Probes all extension servers, updates their APIServices, and adds the written revisions to `seen`. Returns
 /// whether all are available.
 async fn probe_all(aggregator: &Aggregator, seen: &mut Revisions) -> bool {
-    let Some(all) = registered_services(aggregator) else { return false };
+    let Some(all) = registered_services(&aggregator.registry) else { return false };
     aggregator.discovered.lock().retain(|key, _| all.iter().any(|one| one.key == *key));
     let name = |one: &Registered| api::meta::name(&one.api_service).to_owned();
     aggregator.outages.lock().retain(|known, _| all.iter().any(|one| name(one) == *known));
@@ -184,7 +184,7 @@ async fn probe_all(aggregator: &Aggregator, seen: &mut Revisions) -> bool {
 /// them. A client that has seen the `Available` condition expects every API server to list the group in
 /// discovery.
 pub async fn catch_up(aggregator: &Aggregator) {
-    let mut unknown = registered_services(aggregator).unwrap_or_default();
+    let mut unknown = registered_services(&aggregator.registry).unwrap_or_default();
     unknown.retain(|one| {
         let is_known =
             |discovered: &DiscoveryResult| discovered.served.is_some() || discovered.revision >= one.revision;
