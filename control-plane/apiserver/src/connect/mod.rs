@@ -14,8 +14,9 @@ mod proxy;
 pub(crate) mod forwarding;
 pub(crate) mod tunnel;
 
-use api::Status;
+use api::{GroupVersionResource, Status, objects::Target};
 use http::Request;
+use serde_json::Value;
 use tonic::body::Body as RequestBody;
 
 use self::node::NodeClient;
@@ -59,4 +60,11 @@ pub async fn dispatch(
         }
         _ => Err(Status::no_such_resource()),
     }
+}
+
+/// Reads a pod or Service in the request's namespace.
+async fn get(context: &Context, resource: &str, name: &str) -> Result<Value, Status> {
+    let target = Target::new(GroupVersionResource::new("", "v1", resource), &context.what.namespace, name);
+    let json = context.registry.get(&target, "").await?;
+    api::json::trusted::from_slice(&json).map_err(Status::internal)
 }

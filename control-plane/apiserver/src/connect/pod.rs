@@ -1,6 +1,6 @@
 //! The pod `log`, `exec`, `attach` and `portforward` subresources.
 
-use api::{Status, meta, objects::Target};
+use api::{Status, meta};
 use http::{Method, Request};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -9,7 +9,7 @@ use tonic::body::Body as RequestBody;
 
 use super::{
     admission::Admitted,
-    container,
+    container, get,
     node::{self, NodeClient},
     tunnel,
 };
@@ -20,13 +20,6 @@ use crate::{
     reply::{self, BoxError, Reply},
     websocket,
 };
-
-async fn read(context: &Context) -> Result<Value, Status> {
-    let what = &context.what;
-    let target = Target::new(what.gvr(), &what.namespace, &what.name);
-    let json = context.registry.get(&target, "").await?;
-    api::json::from_slice(&json).map_err(Status::internal)
-}
 
 fn node_of(pod: &Value) -> &str {
     pod.pointer("/spec/nodeName").and_then(Value::as_str).unwrap_or_default()
@@ -40,7 +33,7 @@ fn path(kind: &str, pod: &Value, container: Option<&str>) -> String {
 
 /// Serves `pods/log`, as text or as WebSocket messages.
 pub async fn log(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
-    let pod = read(context).await?;
+    let pod = get(context, "pods", &context.what.name).await?;
     let params = &context.query;
     let container = container::choose(&pod, params.get("container").unwrap_or_default())?;
     let query = log_query(params)?;
@@ -123,7 +116,7 @@ pub async fn stream(
     options: &Admitted,
     request: Request<RequestBody>,
 ) -> Reply {
-    let pod = read(context).await?;
+    let pod = get(context, "pods", &context.what.name).await?;
     let subresource = context.what.subresource.as_str();
     let (path, query) = match subresource {
         "portforward" => (path("portForward", &pod, None), forward_query(options)),

@@ -2,18 +2,14 @@
 
 use std::net::IpAddr;
 
-use api::{
-    GroupVersionResource, Reason, Status,
-    objects::{Scope, Target},
-};
+use api::{Reason, Status};
 use http::{HeaderValue, Method, Request, header};
 use http_body_util::BodyExt;
-use registry::ListOptions;
 use serde_json::Value;
 use tonic::body::Body as RequestBody;
 
 use super::{
-    forwarding, links,
+    forwarding, get, links,
     node::{self, NodeClient},
     tunnel,
 };
@@ -21,6 +17,7 @@ use crate::{
     context::Context,
     dialer::{self, Placement},
     reply::{self, BoxError, Reply, Response},
+    webhook,
 };
 
 /// A proxy target of the form `[scheme:]name[:port]`.
@@ -93,39 +90,15 @@ pub async fn service(
 }
 
 async fn endpoint(context: &Context, service: &str, port_name: &str) -> Result<dialer::Target, Status> {
-    let scope = Scope {
-        resource: GroupVersionResource::new("discovery.k8s.io", "v1", "endpointslices"),
-        namespace: context.what.namespace.clone(),
-    };
-    let options = ListOptions {
-        label_selector: format!("kubernetes.io/service-name={service}"),
-        ..ListOptions::default()
-    };
-    let listed = context.registry.list(&scope, &options).await?;
-    for slice in &listed.items {
+    let namespace = &context.what.namespace;
+    for slice in webhook::endpoint_slices(&context.registry, namespace, service, "").await? {
         let slice: Value = api::json::trusted::from_slice(&slice.json.bytes()).map_err(Status::internal)?;
-        if let Some(found) = ready_endpoint(&context.what.namespace, &slice, port_name) {
+        let first = webhook::ready_endpoints(namespace, &slice, port_name).into_iter().next();
+        if let Some(found) = first.filter(|to| to.host.parse::<IpAddr>().is_ok()) {
             return Ok(found);
         }
     }
     Err(Status::unavailable(format!("no endpoints available for service {service:?}")))
-}
-
-fn ready_endpoint(namespace: &str, slice: &Value, port_name: &str) -> Option<dialer::Target> {
-    let port = slice
-        .get("ports")?
-        .as_array()?
-        .iter()
-        .find(|p| p.get("name").and_then(Value::as_str).unwrap_or_default() == port_name)?;
-    let port = u16::try_from(port.get("port")?.as_u64()?).ok()?;
-    let ready = |e: &&Value| e.pointer("/conditions/ready").and_then(Value::as_bool).unwrap_or(true);
-    let endpoint = slice.get("endpoints")?.as_array()?.iter().find(ready)?;
-    let ip: IpAddr = endpoint.pointer("/addresses/0")?.as_str()?.parse().ok()?;
-    Some(dialer::Target {
-        host: ip.to_string(),
-        port,
-        placement: Placement::of_endpoint(namespace, endpoint),
-    })
 }
 
 /// Proxies to a node agent.
@@ -196,12 +169,6 @@ fn without_slash(context: &Context, request: &Request<RequestBody>) -> Option<Re
     let mut response = reply::empty(301);
     response.headers_mut().insert(header::LOCATION, HeaderValue::from_str(&format!("{path}/{query}")).ok()?);
     Some(response)
-}
-
-async fn get(context: &Context, resource: &str, name: &str) -> Result<Value, Status> {
-    let target = Target::new(GroupVersionResource::new("", "v1", resource), &context.what.namespace, name);
-    let json = context.registry.get(&target, "").await?;
-    api::json::trusted::from_slice(&json).map_err(Status::internal)
 }
 
 /// Sends the request to `path` on the backend. The path is encoded and has no leading slash.

@@ -32,7 +32,7 @@ use tokio::sync::Semaphore;
 
 pub use connect::Connector;
 pub use destination::Service;
-pub use service::{Endpoints, ResolveError};
+pub use service::{Endpoints, ResolveError, endpoint_slices, ready_endpoints};
 
 use self::{destination::Destination, lru::LruCache};
 use crate::{limits, reply::JSON};

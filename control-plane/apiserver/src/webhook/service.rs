@@ -2,14 +2,17 @@
 //!
 //! Resolves an in-cluster Service to the address of one of its endpoints.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
 
 use api::{
     GroupVersionResource, Reason, Status,
     objects::{Scope, Target},
 };
 use async_recursion::async_recursion as boxed;
-use registry::{ListOptions, WeakRegistry};
+use registry::{Encoded, ListOptions, Registry, WeakRegistry};
 use serde_json::Value;
 
 use super::destination::Service;
@@ -56,22 +59,29 @@ impl Endpoints {
             false => why.into(),
         })?;
         let found: Value = api::json::trusted::from_slice(&found)?;
-        let slices = Scope {
-            resource: GroupVersionResource::new("discovery.k8s.io", "v1", "endpointslices"),
-            namespace: namespace.clone(),
-        };
-        let options = ListOptions {
-            label_selector: format!("kubernetes.io/service-name={name}"),
-            resource_version: "0".into(),
-            ..ListOptions::default()
-        };
-        let slices = registry.list(&slices, &options).await?;
+        let slices = endpoint_slices(&registry, namespace, name, "0").await?;
         let slices: Result<Vec<Value>, _> =
-            slices.items.iter().map(|slice| api::json::trusted::from_slice(&slice.json.bytes())).collect();
+            slices.iter().map(|slice| api::json::trusted::from_slice(&slice.json.bytes())).collect();
         let mut ready = addresses(service, &found, &slices?)?;
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % ready.len();
         Ok(ready.swap_remove(turn))
     }
+}
+
+/// Lists the EndpointSlices of a Service.
+pub async fn endpoint_slices(
+    registry: &Registry,
+    namespace: &str,
+    service: &str,
+    resource_version: &str,
+) -> Result<Vec<Arc<Encoded>>, Status> {
+    let resource = GroupVersionResource::new("discovery.k8s.io", "v1", "endpointslices");
+    let options = ListOptions {
+        label_selector: format!("kubernetes.io/service-name={service}"),
+        resource_version: resource_version.to_owned(),
+        ..ListOptions::default()
+    };
+    Ok(registry.list(&Scope { resource, namespace: namespace.to_owned() }, &options).await?.items)
 }
 
 /// Returns all ready addresses for a Service port. Fails if there are none.
@@ -81,39 +91,36 @@ fn addresses(
     slices: &[Value],
 ) -> Result<Vec<dialer::Target>, ResolveError> {
     let Service { namespace, name, port } = wanted;
-    let text = |value: &Value, pointer: &str| -> String {
-        value.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned()
-    };
-    if text(service, "/spec/type") == "ExternalName" {
-        return Ok(vec![dialer::Target {
-            host: text(service, "/spec/externalName"),
-            port: *port,
-            placement: None,
-        }]);
+    let spec = &service["spec"];
+    if spec["type"] == "ExternalName" {
+        let host = text(&spec["externalName"]).to_owned();
+        return Ok(vec![dialer::Target { host, port: *port, placement: None }]);
     }
-    let list = |value: &Value, pointer: &str| -> Vec<Value> {
-        value.pointer(pointer).and_then(Value::as_array).cloned().unwrap_or_default()
-    };
-    let number =
-        |value: &Value| value.get("port").and_then(Value::as_u64).and_then(|n| u16::try_from(n).ok());
-    let ports = list(service, "/spec/ports");
-    let known = ports.iter().find(|candidate| number(candidate) == Some(*port));
+    let known = items(&spec["ports"]).find(|candidate| candidate["port"] == *port);
     let known = known.ok_or_else(|| ResolveError::NoPort { name: name.clone(), port: *port })?;
-    let port_name = text(known, "/name");
-    let mut ready = Vec::new();
-    for slice in slices {
-        let ports = list(slice, "/ports");
-        let port = ports.iter().find(|candidate| text(candidate, "/name") == port_name).and_then(number);
-        let Some(port) = port else { continue };
-        for endpoint in list(slice, "/endpoints") {
-            if endpoint.pointer("/conditions/ready") != Some(&Value::Bool(false)) {
-                let placement = Placement::of_endpoint(namespace, &endpoint);
-                let ip = endpoint.pointer("/addresses/0").and_then(Value::as_str);
-                ready.extend(ip.map(|ip| dialer::Target { host: ip.to_owned(), port, placement }));
-            }
-        }
-    }
+    let ready: Vec<_> =
+        slices.iter().flat_map(|slice| ready_endpoints(namespace, slice, text(&known["name"]))).collect();
     if ready.is_empty() { Err(ResolveError::NoEndpoints(name.clone())) } else { Ok(ready) }
+}
+
+/// Returns the ready endpoints of an EndpointSlice in `namespace`, for the named port.
+pub fn ready_endpoints(namespace: &str, slice: &Value, port_name: &str) -> Vec<dialer::Target> {
+    let port = items(&slice["ports"]).find(|candidate| text(&candidate["name"]) == port_name);
+    let port = port.and_then(|port| u16::try_from(port["port"].as_u64()?).ok());
+    let target = |endpoint: &Value| {
+        let host = endpoint["addresses"][0].as_str()?.to_owned();
+        Some(dialer::Target { host, port: port?, placement: Placement::of_endpoint(namespace, endpoint) })
+    };
+    let ready = items(&slice["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] != false);
+    ready.filter_map(target).collect()
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
 }
 
 #[cfg(test)]
