@@ -8,7 +8,7 @@ use flate2::{Compression, write::GzEncoder};
 use futures::{FutureExt, StreamExt, stream};
 use http::{HeaderMap, HeaderValue, header};
 use http_body::Body as _;
-use http_body_util::{BodyExt, Full, StreamBody};
+use http_body_util::{BodyExt, StreamBody};
 
 use crate::{
     context::Context,
@@ -69,7 +69,7 @@ fn indent_json(response: Response) -> Response {
     let mut pieces =
         body.into_data_stream().map(move |piece| piece.map(|json| Bytes::from(indenter.put(&json))));
     if is_whole && let Some(Some(Ok(all))) = pieces.next().now_or_never() {
-        return Response::from_parts(parts, Full::new(all).map_err(|never| match never {}).boxed_unsync());
+        return Response::from_parts(parts, http_client::full(all));
     }
     let frames = pieces.map(|piece| piece.map(http_body::Frame::data));
     Response::from_parts(parts, StreamBody::new(frames).boxed_unsync())

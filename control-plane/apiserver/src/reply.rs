@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::{HeaderValue, StatusCode, header};
 use http_body::{Body as _, Frame};
-use http_body_util::{BodyExt, BodyStream, Empty, Full, StreamBody, combinators::UnsyncBoxBody};
+use http_body_util::{BodyExt, BodyStream, StreamBody, combinators::UnsyncBoxBody};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -31,7 +31,7 @@ pub const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Builds a response with a buffered body.
 pub fn bytes(code: u16, content_type: &'static str, body: impl Into<Bytes>) -> Response {
-    assemble(code, content_type, Full::new(body.into()).map_err(|never| match never {}).boxed_unsync())
+    assemble(code, content_type, http_client::full(body.into()))
 }
 
 /// Builds a JSON response, or a 500 if serialization fails.
@@ -60,7 +60,7 @@ pub fn stream(
 
 /// Builds a response with an empty body.
 pub fn empty(code: u16) -> Response {
-    assemble(code, TEXT, Full::default().map_err(|never| match never {}).boxed_unsync())
+    assemble(code, TEXT, Body::default())
 }
 
 /// Strips the body for a HEAD request, keeping its length. HTTP/2 would otherwise send the body.
@@ -69,7 +69,7 @@ pub fn only_head(response: Response) -> Response {
     if let Some(length) = body.size_hint().exact() {
         parts.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
     }
-    Response::from_parts(parts, Empty::new().map_err(|never| match never {}).boxed_unsync())
+    Response::from_parts(parts, Body::default())
 }
 
 /// Applies a deadline to a streaming response, which holds the concurrency permit until it ends or times

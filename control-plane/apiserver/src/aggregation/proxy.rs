@@ -8,7 +8,7 @@ use std::sync::Arc;
 use api::Status;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::BodyExt as _;
 use http_client::{
     Client,
     tls::{Trust, resolver},
@@ -37,10 +37,12 @@ pub async fn serve(
     if !to.is_available {
         return Ok(plain(503, "service unavailable"));
     }
-    let mut outgoing = match outgoing(context, &to.backend, &request) {
+    let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
+    let mut outgoing = match self::request(request.method().clone(), &to.backend, path, &context.requester) {
         Ok(outgoing) => outgoing,
         Err(why) => return Ok(plain(503, &why)),
     };
+    outgoing.headers_mut().extend(forwarding::request_headers(context, &request));
     if !context.what.is_read_only()
         && let Some(fence) = rest::options::fence(&context.headers)?
     {
@@ -72,18 +74,6 @@ fn plain(code: u16, why: &str) -> Response {
     let mut response = reply::text(code, format!("{why}\n"));
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
-}
-
-/// Builds the request line and headers to send to the extension server.
-fn outgoing(
-    context: &Context,
-    backend: &Backend,
-    request: &Request<RequestBody>,
-) -> Result<Request<Body>, String> {
-    let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
-    let mut outgoing = self::request(request.method().clone(), backend, path, &context.requester)?;
-    outgoing.headers_mut().extend(forwarding::request_headers(context, request));
-    Ok(outgoing)
 }
 
 /// Builds a request with an empty body on behalf of a user.
@@ -131,7 +121,7 @@ pub(crate) async fn call(
 ) -> Result<Response, String> {
     let mut outgoing = request(method, backend, path, requester)?;
     outgoing.headers_mut().extend(headers);
-    *outgoing.body_mut() = Full::new(body).map_err(|never| match never {}).boxed_unsync();
+    *outgoing.body_mut() = http_client::full(body);
     let response = send(aggregator, backend, outgoing).await?;
     Ok(response.map(|body| body.map_err(BoxError::from).boxed_unsync()))
 }

@@ -9,7 +9,8 @@ use flate2::read::GzDecoder;
 use futures::{StreamExt, stream};
 use http::{HeaderMap, header};
 use http_body::Frame;
-use http_body_util::{BodyExt, Full, StreamBody};
+use http_body_util::{BodyExt, StreamBody};
+use http_client::full;
 
 use crate::{
     limits,
@@ -70,15 +71,11 @@ pub(super) async fn rewritten(response: Response, prefix: &str) -> Reply {
     let is_compressed = parts.headers.contains_key(header::CONTENT_ENCODING);
     let plain = if is_compressed { decompress(&page) } else { Some(page.clone()) };
     let Some(rewritten) = plain.and_then(|plain| rewrite(&plain, prefix)) else {
-        return Ok(buffered_response(parts, page));
+        return Ok(Response::from_parts(parts, full(page)));
     };
     parts.headers.remove(header::CONTENT_ENCODING);
     parts.headers.remove(header::CONTENT_LENGTH);
-    Ok(buffered_response(parts, rewritten.into()))
-}
-
-fn buffered_response(parts: http::response::Parts, page: Bytes) -> Response {
-    Response::from_parts(parts, Full::new(page).map_err(|never| match never {}).boxed_unsync())
+    Ok(Response::from_parts(parts, full(rewritten.into())))
 }
 
 /// Decompresses a gzip body. Returns `None` if it is corrupt or too large.

@@ -3,7 +3,6 @@
 
 use api::{Reason, Status};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
-use http_body_util::{BodyExt, Empty};
 use http_client::relay::Relay;
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
@@ -22,7 +21,7 @@ pub fn request(method: Method, uri: &str, host: &str) -> Result<Request<Body>, S
         .method(method)
         .uri(uri)
         .header(header::HOST, host)
-        .body(Empty::new().map_err(|never| match never {}).boxed_unsync())
+        .body(Body::default())
         .map_err(|e| Status::bad_request(format!("cannot forward the request: {e}")))
 }
 
