@@ -3,7 +3,7 @@
 //! The API server authenticates, authorizes and audits these requests like all others. The component that
 //! owns the store and the keys handles them by implementing [`Membership`].
 
-use api::{Reason, Status};
+use api::Status;
 use async_trait::async_trait;
 use serde_json::{Value, json};
 
@@ -65,9 +65,6 @@ pub(crate) async fn serve(membership: &dyn Membership, context: &Context) -> Res
             Ok(reply::json(200, &json!({})))
         }
         ("delete", name, _) => Ok(reply::json(200, &json!({"name": membership.remove(name).await?}))),
-        _ => {
-            let message = "the server does not allow this method on the requested resource";
-            Err(Status::failure(Reason::MethodNotAllowed, message))
-        }
+        _ => Err(reply::method_not_allowed()),
     }
 }

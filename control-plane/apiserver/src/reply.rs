@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::Status;
+use api::{Reason, Status};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::{HeaderValue, StatusCode, header};
@@ -99,9 +99,22 @@ pub fn holding(mut response: Response, permit: impl Send + 'static) -> Response 
     response.map(|body| body.inspect_err(move |_| _ = &permit).boxed_unsync())
 }
 
+/// Returns the 405 status for a non-resource URL.
+pub fn method_not_allowed() -> Status {
+    Status::failure(
+        Reason::MethodNotAllowed,
+        "the server does not allow this method on the requested resource",
+    )
+}
+
+/// Serializes a `Status` as JSON.
+pub fn status_json(status: &Status) -> Vec<u8> {
+    serde_json::to_vec(status).expect("a Status is made of strings and numbers")
+}
+
 /// Builds a response from a `Status`: an error, or a success without an object.
 pub fn status(status: &Status) -> Response {
-    let mut body = serde_json::to_vec(status).expect("a Status is made of strings and numbers");
+    let mut body = status_json(status);
     body.push(b'\n');
     let mut response = bytes(if status.code == 0 { 500 } else { status.code }, JSON, body);
     if let Some(seconds) = status.details.as_ref().and_then(|d| d.retry_after_seconds) {

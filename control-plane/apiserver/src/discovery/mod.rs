@@ -7,7 +7,7 @@ pub mod openapi;
 
 use std::sync::{Arc, OnceLock};
 
-use api::{Reason, Status};
+use api::Status;
 use http::{HeaderValue, header};
 use parking_lot::RwLock;
 use serde_json::json;
@@ -59,8 +59,7 @@ pub async fn serve(handler: &Handler, context: &Context) -> Reply {
         return membership::serve(membership.as_ref(), context).await;
     }
     if context.what.verb != "get" && context.what.verb != "head" {
-        let message = "the server does not allow this method on the requested resource";
-        return Err(Status::failure(Reason::MethodNotAllowed, message));
+        return Err(reply::method_not_allowed());
     }
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     if matches!(segments.as_slice(), ["apis"] | ["openapi", "v2" | "v3"]) {
@@ -107,10 +106,7 @@ async fn encryption(context: &Context) -> Reply {
             let from = context.query.get("from").unwrap_or_default();
             Ok(reply::json(200, &registry.reencrypt(from).await?))
         }
-        _ => {
-            let message = "the server does not allow this method on the requested resource";
-            Err(Status::failure(Reason::MethodNotAllowed, message))
-        }
+        _ => Err(reply::method_not_allowed()),
     }
 }
 

@@ -13,12 +13,12 @@ use serde::Deserialize;
 use serde_json::{Value, value::RawValue};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-use super::{Call, convert};
+use super::Call;
 use crate::{
     aggregation::{self, ExtensionServer},
     limits,
     query::{self, Query},
-    reply::{Body, JSON},
+    reply::{Body, JSON, status_json},
     request::{self, Attributes},
 };
 
@@ -114,7 +114,7 @@ pub async fn write(
     let response = send(call, &server, what, outgoing).await?;
     if what.verb == "deletecollection" {
         // Discard the response, an unbounded list of all deleted objects.
-        return Ok(convert::json(&Status::success(&resource(what), "", "")).into());
+        return Ok(status_json(&Status::success(&resource(what), "", "")).into());
     }
     read(what, response).await
 }

@@ -13,6 +13,8 @@ use tonic::{
     metadata::{MetadataMap, MetadataValue},
 };
 
+use crate::reply::status_json;
+
 /// Name of the metadata entry that holds the Kubernetes Status.
 const STATUS: &str = "kontiki-status-bin";
 
@@ -48,19 +50,14 @@ pub fn failure(status: &Status) -> tonic::Status {
 }
 
 fn encode(status: &Status) -> Vec<u8> {
-    let whole = json(status);
+    let whole = status_json(status);
     if whole.len() <= STATUS_BYTES_MAX {
         return whole;
     }
     let mut short = status.clone();
     short.message.truncate(status.message.floor_char_boundary(1024));
     short.details = None;
-    json(&short)
-}
-
-/// Serializes a Status as JSON.
-pub fn json(status: &Status) -> Vec<u8> {
-    serde_json::to_vec(status).expect("a Status is made of strings and numbers")
+    status_json(&short)
 }
 
 /// Converts a message's resource. Fails if the resource or version is missing.

@@ -30,6 +30,7 @@ use super::{Call, aggregated, convert, pod_addresses::View, resource};
 use crate::{
     execute::{Output, Route},
     limits,
+    reply::status_json,
     request::Attributes,
 };
 
@@ -222,7 +223,7 @@ fn ended_by_server() -> Status {
 }
 
 fn end_response(id: u64, status: Option<&Status>) -> wire::WatchResponse {
-    let status = status.map(|s| convert::json(s).into()).unwrap_or_default();
+    let status = status.map(|s| status_json(s).into()).unwrap_or_default();
     wire::WatchResponse { watch_id: id, events: Vec::new(), ended: true, status }
 }
 

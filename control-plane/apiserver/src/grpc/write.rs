@@ -10,6 +10,7 @@ use super::{Call, aggregated, convert, resource};
 use crate::{
     execute::{Output, Route, Write},
     limits,
+    reply::status_json,
     request::Attributes,
 };
 
@@ -93,7 +94,7 @@ async fn write(
                 };
                 authorized.delete_collection(&selection, convert::delete_options(body)?, options).await?;
                 let done = Status::success(&authorized.row().group_resource(), "", "");
-                return Ok(Output::new(200, convert::json(&done).into()));
+                return Ok(Output::new(200, status_json(&done).into()));
             }
         };
         let written = authorized.write(write, options).await?;
@@ -139,7 +140,7 @@ async fn execute_write(call: &Call, write: wire::Write) -> wire::Outcome {
     };
     let result = match outcome {
         Ok(json) => Outcome::Object(json),
-        Err(status) => Outcome::Status(convert::json(&status).into()),
+        Err(status) => Outcome::Status(status_json(&status).into()),
     };
     wire::Outcome { result: Some(result) }
 }

@@ -202,7 +202,7 @@ impl Writer {
         if self.wanted.encoding == Encoding::Cbor {
             // Transcoding to CBOR can fail, because an object nested in a Table may exceed the JSON parser's
             // depth limit.
-            let failed = |why| self.wrap_in_event("ERROR", &json_of(&Status::internal(why)));
+            let failed = |why| self.wrap_in_event("ERROR", &reply::status_json(&Status::internal(why)));
             return cbor::watch_event(kind, rendered).map_or_else(failed, Bytes::from);
         }
         let mut line = BytesMut::with_capacity(rendered.len() + 40);
@@ -219,7 +219,7 @@ impl Writer {
     }
 
     fn error(&self, out: &mut BytesMut, status: &Status) {
-        let text = json_of(status);
+        let text = reply::status_json(status);
         if self.encoder.is_none() {
             return out.put_slice(&self.wrap_in_event("ERROR", &text));
         }
@@ -227,10 +227,6 @@ impl Writer {
         let body = encoder.and_then(|encoder| encoder.body(&text));
         out.put_slice(&protobuf::watch_event("ERROR", &body.expect("the table has the kind Status")));
     }
-}
-
-fn json_of(status: &Status) -> Vec<u8> {
-    serde_json::to_vec(status).expect("a Status is made of strings and numbers")
 }
 
 fn put_line(out: &mut BytesMut, kind: &str, object: &[u8]) {
