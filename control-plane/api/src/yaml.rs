@@ -37,7 +37,10 @@ pub fn from_slice_with_options<'a, T: Deserialize<'a>>(yaml: &'a [u8], options: 
     // An unquoted password such as `1e999` is a valid string, although it is not a valid number.
     untyped.non_finite_float_policy = NonFiniteFloatPolicy::AsString;
     document(yaml, untyped)?;
-    serde_saphyr::from_slice_with_options(yaml, options)
+    let mut typed = bounded(options, yaml.len());
+    // Templates often quote every value, as in `insecure_skip_verify: "true"`.
+    typed.coerce_quoted_scalars = true;
+    serde_saphyr::from_slice_with_options(yaml, typed)
 }
 
 /// Adjusts the default budget, which lets a few hundred bytes of aliases expand to 64 MiB. Its limits of 64
@@ -99,6 +102,7 @@ mod tests {
     fn the_target_type_decides_what_a_scalar_is() {
         let words = ["no", "007", "1e999", ".nan", "123456789012345678901234567890"];
         assert_eq!(from_str::<Vec<String>>(&format!("[{}]", words.join(", "))).unwrap(), words);
+        assert_eq!(from_str::<(u16, bool)>(r#"["80", "true"]"#).unwrap(), (80, true));
         for empty in ["", "# comment\n"] {
             assert_eq!(from_str::<Option<Vec<String>>>(empty).unwrap(), None);
         }
