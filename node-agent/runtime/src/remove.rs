@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use durable_file::mounts::mount_points_under;
+
 use crate::error::{Error, Result};
 use crate::sys::{cgroup::Layout, mounts};
 
@@ -19,7 +21,7 @@ pub fn leftovers(directories: &[PathBuf], group: &str) -> Result<()> {
 
 /// The mount points strictly below a canonical path, the oldest first.
 pub fn mounts_inside(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    Ok(mounts::mount_points_under(directory)?.into_iter().filter(|point| point != directory).collect())
+    Ok(mount_points_under(directory)?.into_iter().filter(|point| point != directory).collect())
 }
 
 fn unmount_inside(directories: &[PathBuf]) -> Result<()> {
@@ -50,7 +52,7 @@ mod tests {
             mounts::tmpfs(point, "size=1m").unwrap();
         }
         unmount_inside(&points[2..4]).unwrap();
-        let mounted = mounts::mount_points_under(&data).unwrap();
+        let mounted = mount_points_under(&data).unwrap();
         mounts::unmount_below(&data).unwrap();
         assert_eq!(points.map(|point| mounted.contains(&point)), [true, true, true, true, false]);
     }

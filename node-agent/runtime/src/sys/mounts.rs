@@ -1,11 +1,10 @@
 //! Mounts and unmounts root file systems and volumes.
 
 use std::fs;
-use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
+use durable_file::mounts::mount_points_under;
 use rustix::fs::{FileType, Mode, OFlags, ResolveFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 use serde::{Deserialize, Serialize};
@@ -212,18 +211,6 @@ pub fn unmount_below(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Mount points at or below a directory, in the order in which they were mounted.
-pub fn mount_points_under(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let table = fs::read("/proc/self/mountinfo")?;
-    let points = table
-        .split(|byte| *byte == b'\n')
-        .filter_map(|line| line.split(|byte| *byte == b' ').nth(4))
-        .map(unescape)
-        .filter(|point| point.starts_with(directory))
-        .collect();
-    Ok(points)
-}
-
 /// Makes the mount that contains a canonical path shared, so that mounts propagate between namespaces. systemd
 /// does this for all mounts, but other init systems may not.
 pub fn share(path: &Path) -> Result<()> {
@@ -232,26 +219,6 @@ pub fn share(path: &Path) -> Result<()> {
         path.ancestors().map(|point| rustix::mount::mount_change(point, MountPropagationFlags::SHARED));
     let outcome = attempts.find(|outcome| *outcome != Err(rustix::io::Errno::INVAL)).unwrap_or(Ok(()));
     outcome.map_err(|error| Error::file("sharing the mounts of", path)(error.into()))
-}
-
-/// Undoes the octal escapes of mountinfo (space is `\040`).
-fn unescape(field: &[u8]) -> PathBuf {
-    let mut bytes = Vec::with_capacity(field.len());
-    let mut rest = field;
-    while let Some((first, tail)) = rest.split_first() {
-        let octal = tail.get(..3).and_then(|digits| std::str::from_utf8(digits).ok());
-        match octal.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
-            Some(byte) if *first == b'\\' => {
-                bytes.push(byte);
-                rest = &tail[3..];
-            }
-            _ => {
-                bytes.push(*first);
-                rest = tail;
-            }
-        }
-    }
-    PathBuf::from(std::ffi::OsString::from_vec(bytes))
 }
 
 #[cfg(test)]

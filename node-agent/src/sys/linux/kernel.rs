@@ -1,11 +1,8 @@
 //! Mounts, ownership and limits through Linux system calls.
 
 use std::{
-    fs, io,
-    os::{
-        fd::{AsRawFd, BorrowedFd},
-        unix::ffi::OsStringExt,
-    },
+    io,
+    os::fd::{AsRawFd, BorrowedFd},
     path::{Path, PathBuf},
 };
 
@@ -88,10 +85,7 @@ impl Kernel for Linux {
     fn mounts_below(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
         // The mount table contains canonical paths.
         let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let table = fs::read("/proc/self/mountinfo")?;
-        let lines = table.split(|byte| *byte == b'\n');
-        let mut found: Vec<_> =
-            lines.filter_map(mount_point).filter(|point| point.starts_with(path)).collect();
+        let mut found = durable_file::mounts::mount_points_under(path)?;
         found.sort_by_key(|point| std::cmp::Reverse(point.components().count()));
         Ok(found)
     }
@@ -99,27 +93,6 @@ impl Kernel for Linux {
     fn limit_cgroup(&self, group: &str, limits: cgroup::Limits) -> io::Result<()> {
         cgroup::limit(Path::new(cgroup::MOUNT), group, limits)
     }
-}
-
-/// Returns the mount point (fifth field) of a mountinfo line, with octal escapes decoded. Paths need not be
-/// UTF-8.
-fn mount_point(line: &[u8]) -> Option<PathBuf> {
-    let mut rest = line.split(|byte| *byte == b' ').nth(4)?;
-    let mut name = Vec::with_capacity(rest.len());
-    while let Some((first, tail)) = rest.split_first() {
-        let digits = tail.get(..3).and_then(|digits| std::str::from_utf8(digits).ok());
-        match digits.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
-            Some(byte) if *first == b'\\' => {
-                name.push(byte);
-                rest = &tail[3..];
-            }
-            _ => {
-                name.push(*first);
-                rest = tail;
-            }
-        }
-    }
-    Some(std::ffi::OsString::from_vec(name).into())
 }
 
 impl Tmpfs {
@@ -138,15 +111,7 @@ impl Tmpfs {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::ffi::OsStrExt;
-
     use super::*;
-
-    #[test]
-    fn mount_points_have_any_name() {
-        let line = b"36 35 98:0 / /a\\040b/\\134c\xff rw - tmpfs tmpfs rw";
-        assert_eq!(mount_point(line).unwrap().as_os_str().as_bytes(), b"/a b/\\c\xff");
-    }
 
     #[test]
     fn a_tmpfs_is_ready_when_it_is_mounted() {

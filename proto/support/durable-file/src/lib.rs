@@ -22,6 +22,8 @@
 //!    it.
 
 #[cfg(target_os = "linux")]
+pub mod mounts;
+#[cfg(target_os = "linux")]
 pub mod resolve;
 
 use std::{
