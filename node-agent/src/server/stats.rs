@@ -20,13 +20,6 @@ use crate::{
     },
 };
 
-/// Sandbox-level statistics of a pod.
-#[derive(Default)]
-struct SandboxStats {
-    network: Option<v1::NetworkUsage>,
-    processes: Option<u64>,
-}
-
 /// Container creation times in nanoseconds since the epoch, by ID.
 type Starts = HashMap<String, i64>;
 
@@ -81,9 +74,7 @@ pub async fn summary(shared: &Shared, sampler: &Sampler) -> Value {
     sampler.retain(&ids);
     let sandboxes = sandboxes.unwrap_or_default().into_iter().filter_map(|s| {
         let uid = s.attributes?.labels.get(labels::POD_UID)?.clone();
-        let linux = s.linux?;
-        let processes = linux.process.and_then(|process| process.process_count).map(|count| count.value);
-        Some((uid, SandboxStats { network: linux.network, processes }))
+        Some((uid, s.linux?))
     });
     let started = listed.unwrap_or_default().into_iter().map(|c| (c.id, c.created_at)).collect();
     json!({
@@ -161,7 +152,7 @@ fn file_system(path: &Path, time: &str) -> Value {
 fn pods(
     sampler: &Sampler,
     containers: &[v1::ContainerStats],
-    sandboxes: &BTreeMap<String, SandboxStats>,
+    sandboxes: &BTreeMap<String, v1::LinuxPodSandboxStats>,
     started: &Starts,
 ) -> Vec<Value> {
     let mut by_pod: BTreeMap<&str, Vec<&v1::ContainerStats>> = BTreeMap::new();
@@ -178,37 +169,40 @@ fn pod(
     sampler: &Sampler,
     uid: &str,
     stats: &[&v1::ContainerStats],
-    sandbox_usage: Option<&SandboxStats>,
+    sandbox: Option<&v1::LinuxPodSandboxStats>,
     started: &Starts,
 ) -> Value {
     let label = |key: &str| {
         let first = stats.first().and_then(|s| s.attributes.as_ref());
         first.and_then(|a| a.labels.get(key)).cloned().unwrap_or_default()
     };
-    let rows: Vec<Usage> = stats.iter().map(|s| Usage::of(s, sampler, started)).collect();
+    let rows: Vec<Value> = stats.iter().map(|s| container(s, sampler, started)).collect();
+    let time = rows.first().map(|row| &row["cpu"]["time"]);
+    let total =
+        |group: &str, field: &str| rows.iter().filter_map(|row| row[group][field].as_u64()).sum::<u64>();
     let mut pod = json!({
-        "startTime": rows.iter().map(|r| r.started).min().map(|at| at.to_string()),
+        "startTime": stats.iter().map(|s| start_time(s, started)).min().map(|at| at.to_string()),
         "podRef": {"name": label(labels::POD_NAME), "namespace": label(labels::POD_NAMESPACE), "uid": uid},
-        "containers": rows.iter().map(Usage::json).collect::<Vec<_>>(),
+        "containers": rows,
         "cpu": {
-            "time": rows.first().map(|r| r.time.clone()),
-            "usageNanoCores": rows.iter().map(|r| r.rate).sum::<u64>(),
-            "usageCoreNanoSeconds": rows.iter().map(|r| r.cpu_nanos).sum::<u64>(),
+            "time": time,
+            "usageNanoCores": total("cpu", "usageNanoCores"),
+            "usageCoreNanoSeconds": total("cpu", "usageCoreNanoSeconds"),
         },
         "memory": {
-            "time": rows.first().map(|r| r.time.clone()),
-            "usageBytes": rows.iter().map(|r| r.usage_bytes).sum::<u64>(),
-            "workingSetBytes": rows.iter().map(|r| r.working_set_bytes).sum::<u64>(),
-            "rssBytes": rows.iter().map(|r| r.rss_bytes).sum::<u64>(),
+            "time": time,
+            "usageBytes": total("memory", "usageBytes"),
+            "workingSetBytes": total("memory", "workingSetBytes"),
+            "rssBytes": total("memory", "rssBytes"),
         },
     });
-    if let Some(count) = sandbox_usage.and_then(|sandbox_usage| sandbox_usage.processes) {
-        pod["process_stats"] = json!({ "process_count": count });
+    if let Some(count) = sandbox.and_then(|sandbox| sandbox.process.as_ref()?.process_count.as_ref()) {
+        pod["process_stats"] = json!({ "process_count": count.value });
     }
-    let network = sandbox_usage.and_then(|sandbox_usage| sandbox_usage.network.as_ref());
+    let network = sandbox.and_then(|sandbox| sandbox.network.as_ref());
     if let Some(interface) = network.and_then(|n| n.default_interface.as_ref()) {
         pod["network"] = json!({
-            "time": rows.first().map(|r| r.time.clone()),
+            "time": time,
             "name": interface.name,
             "rxBytes": value(interface.rx_bytes.as_ref()),
             "txBytes": value(interface.tx_bytes.as_ref()),
@@ -218,59 +212,32 @@ fn pod(
 }
 
 /// The resource usage of one container.
-pub struct Usage {
-    name: String,
-    started: Timestamp,
-    time: String,
-    cpu_nanos: u64,
-    rate: u64,
-    usage_bytes: u64,
-    working_set_bytes: u64,
-    rss_bytes: u64,
-    rootfs_bytes: u64,
+fn container(stats: &v1::ContainerStats, sampler: &Sampler, started: &Starts) -> Value {
+    let cpu = stats.cpu.unwrap_or_default();
+    let memory = stats.memory.unwrap_or_default();
+    let attributes = stats.attributes.clone().unwrap_or_default();
+    let cpu_nanos = value(cpu.usage_core_nano_seconds.as_ref());
+    let reported = value(cpu.usage_nano_cores.as_ref());
+    let rate = if reported > 0 { reported } else { sampler.rate(&attributes.id, cpu.timestamp, cpu_nanos) };
+    let time = from_nanos(cpu.timestamp).unwrap_or(Timestamp::UNIX_EPOCH).to_string();
+    let rootfs_bytes = value(stats.writable_layer.as_ref().and_then(|layer| layer.used_bytes.as_ref()));
+    json!({
+        "name": attributes.labels.get(labels::CONTAINER_NAME).cloned().unwrap_or_default(),
+        "startTime": start_time(stats, started).to_string(),
+        "cpu": {"time": time, "usageNanoCores": rate, "usageCoreNanoSeconds": cpu_nanos},
+        "memory": {
+            "time": time,
+            "usageBytes": value(memory.usage_bytes.as_ref()),
+            "workingSetBytes": value(memory.working_set_bytes.as_ref()),
+            "rssBytes": value(memory.rss_bytes.as_ref()),
+        },
+        "rootfs": {"time": time, "usedBytes": rootfs_bytes},
+    })
 }
 
-impl Usage {
-    fn of(stats: &v1::ContainerStats, sampler: &Sampler, started: &Starts) -> Self {
-        let cpu = stats.cpu.unwrap_or_default();
-        let memory = stats.memory.unwrap_or_default();
-        let attributes = stats.attributes.clone().unwrap_or_default();
-        let cpu_nanos = value(cpu.usage_core_nano_seconds.as_ref());
-        let reported = value(cpu.usage_nano_cores.as_ref());
-        let rate =
-            if reported > 0 { reported } else { sampler.rate(&attributes.id, cpu.timestamp, cpu_nanos) };
-        let started = started.get(&attributes.id).copied().unwrap_or(0);
-        Self {
-            started: from_nanos(started).unwrap_or(Timestamp::UNIX_EPOCH),
-            name: attributes.labels.get(labels::CONTAINER_NAME).cloned().unwrap_or_default(),
-            time: from_nanos(cpu.timestamp).unwrap_or(Timestamp::UNIX_EPOCH).to_string(),
-            cpu_nanos,
-            rate,
-            usage_bytes: value(memory.usage_bytes.as_ref()),
-            working_set_bytes: value(memory.working_set_bytes.as_ref()),
-            rss_bytes: value(memory.rss_bytes.as_ref()),
-            rootfs_bytes: value(stats.writable_layer.as_ref().and_then(|l| l.used_bytes.as_ref())),
-        }
-    }
-
-    fn json(&self) -> Value {
-        json!({
-            "name": self.name,
-            "startTime": self.started.to_string(),
-            "cpu": {
-                "time": self.time,
-                "usageNanoCores": self.rate,
-                "usageCoreNanoSeconds": self.cpu_nanos,
-            },
-            "memory": {
-                "time": self.time,
-                "usageBytes": self.usage_bytes,
-                "workingSetBytes": self.working_set_bytes,
-                "rssBytes": self.rss_bytes,
-            },
-            "rootfs": {"time": self.time, "usedBytes": self.rootfs_bytes},
-        })
-    }
+fn start_time(stats: &v1::ContainerStats, started: &Starts) -> Timestamp {
+    let created = stats.attributes.as_ref().and_then(|attributes| started.get(&attributes.id));
+    created.copied().and_then(from_nanos).unwrap_or(Timestamp::UNIX_EPOCH)
 }
 
 /// Unwraps an optional CRI integer, defaulting to 0.
