@@ -86,7 +86,6 @@ fn rotate(path: &Path, now: Timestamp, bytes_max: u64) -> io::Result<bool> {
         return Ok(false);
     }
     let mut old = rotated_files(path)?;
-    old.sort();
     // Keep file names in rotation order even if the clock was set back.
     let newest = old.last().and_then(|file| DateTime::strptime(ROTATED, file.extension()?.to_str()?).ok());
     let newest = newest.and_then(|time| Offset::UTC.to_timestamp(time).ok());
@@ -103,18 +102,14 @@ fn rotate(path: &Path, now: Timestamp, bytes_max: u64) -> io::Result<bool> {
 
 /// Undoes a rotation after a failed reopen, because the runtime still writes to the renamed file.
 fn undo_rotation(path: &Path) {
-    let newest = rotated_files(path).ok().and_then(|mut files| {
-        files.sort();
-        files.pop()
-    });
-    if let Some(newest) = newest
+    if let Some(newest) = rotated_files(path).unwrap_or_default().pop()
         && let Err(e) = fs::rename(newest, path)
     {
         warn!(path = %path.display(), error = %e, "cannot undo log rotation");
     }
 }
 
-/// Lists a log's rotated files.
+/// Lists a log's rotated files, oldest first.
 pub(crate) fn rotated_files(path: &Path) -> io::Result<Vec<PathBuf>> {
     let Some((dir, name)) = path.parent().zip(path.file_name()) else { return Ok(Vec::new()) };
     let prefix = format!("{}.", name.to_string_lossy());
@@ -125,6 +120,7 @@ pub(crate) fn rotated_files(path: &Path) -> io::Result<Vec<PathBuf>> {
             found.push(entry.path());
         }
     }
+    found.sort();
     Ok(found)
 }
 

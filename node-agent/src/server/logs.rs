@@ -161,8 +161,7 @@ async fn reopen_if_rotated(file: &File, path: &Path) -> Option<File> {
     }
     let current = path.to_owned();
     let successor = tokio::task::spawn_blocking(move || {
-        let mut rotated = rotated_files(&current).unwrap_or_default();
-        rotated.sort();
+        let rotated = rotated_files(&current).unwrap_or_default();
         let own = rotated.iter().position(|file| file.metadata().is_ok_and(|file| file.ino() == open.ino()));
         let next = match own {
             Some(own) => rotated.into_iter().nth(own + 1),
