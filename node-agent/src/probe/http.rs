@@ -151,13 +151,8 @@ fn redirected(get: &Get, location: &str) -> Option<Get> {
     let port = match (uri.port_u16(), uri.host().is_some()) {
         (Some(port), _) => port,
         (None, false) => get.port,
-        (None, true) => {
-            if scheme == "https" {
-                443
-            } else {
-                80
-            }
-        }
+        (None, true) if scheme == "https" => 443,
+        (None, true) => 80,
     };
     Some(Get { scheme, port, path, ..get.clone() })
 }

@@ -255,21 +255,16 @@ fn bind_sub_path(kernel: &dyn Kernel, root: &Path, sub: &str, place: &Path) -> R
     }
     let parent = place.parent().unwrap_or(Path::new("/"));
     std::fs::create_dir_all(parent).map_err(failed)?;
-    match (is_directory, place.is_dir()) {
-        (true, true) => {}
-        (true, false) => {
-            // The `subPath` is a directory, but the mount point is missing or is a file, so recreate it as a
-            // directory.
-            drop(std::fs::remove_file(place));
-            std::fs::create_dir(place).map_err(failed)?;
+    if !is_directory {
+        if place.is_dir() {
+            std::fs::remove_dir(place).map_err(failed)?;
         }
-        (false, is_dir) => {
-            if is_dir {
-                std::fs::remove_dir(place).map_err(failed)?;
-            }
-            // Never truncate: if a file were still mounted here, its data would be lost.
-            std::fs::File::options().append(true).create(true).open(place).map_err(failed)?;
-        }
+        // Never truncate: if a file were still mounted here, its data would be lost.
+        std::fs::File::options().append(true).create(true).open(place).map_err(failed)?;
+    } else if !place.is_dir() {
+        // The mount point is missing or is a file, so recreate it as a directory.
+        drop(std::fs::remove_file(place));
+        std::fs::create_dir(place).map_err(failed)?;
     }
     kernel.bind(open.as_fd(), place).map_err(failed)?;
     Ok(place.to_owned())
