@@ -5,8 +5,7 @@
 //! each step that a node must perform, and deletes the task to cancel that step.
 
 use k8s_openapi::{
-    ClusterResourceScope, Metadata, Resource, api::core::v1::PersistentVolume,
-    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+    Resource as _, api::core::v1::PersistentVolume, apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use serde::{Deserialize, Serialize};
 
@@ -186,26 +185,7 @@ impl VolumeTask {
     }
 }
 
-impl Resource for VolumeTask {
-    const API_VERSION: &'static str = "kontiki.io/v1alpha1";
-    const GROUP: &'static str = "kontiki.io";
-    const KIND: &'static str = "VolumeTask";
-    const VERSION: &'static str = "v1alpha1";
-    const URL_PATH_SEGMENT: &'static str = "volumetasks";
-    type Scope = ClusterResourceScope;
-}
-
-impl Metadata for VolumeTask {
-    type Ty = ObjectMeta;
-
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-
-    fn metadata_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
-    }
-}
+crate::kind!(VolumeTask, "kontiki.io", "v1alpha1", "volumetasks", ClusterResourceScope);
 
 /// Returns the epoch (version number) of the volume copy that may be mounted. It is 0 until the volume is
 /// first moved or restored.

@@ -18,7 +18,6 @@ use client::{
     refs, volumes,
 };
 use k8s_openapi::{
-    ClusterResourceScope, NamespaceResourceScope,
     apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
@@ -34,7 +33,7 @@ const FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bo
 const RETRY: Duration = Duration::from_secs(10);
 
 macro_rules! resource {
-    ($name:ident, $kind:literal, $plural:literal, $scope:ty) => {
+    ($name:ident, $kind:literal, $plural:literal, $scope:ident) => {
         #[derive(Clone, Debug, Serialize, Deserialize)]
         pub(super) struct $name {
             metadata: ObjectMeta,
@@ -42,26 +41,7 @@ macro_rules! resource {
             pub(super) fields: Value,
         }
 
-        impl k8s_openapi::Resource for $name {
-            const API_VERSION: &'static str = API_VERSION;
-            const GROUP: &'static str = "snapshot.storage.k8s.io";
-            const KIND: &'static str = $kind;
-            const VERSION: &'static str = "v1";
-            const URL_PATH_SEGMENT: &'static str = $plural;
-            type Scope = $scope;
-        }
-
-        impl k8s_openapi::Metadata for $name {
-            type Ty = ObjectMeta;
-
-            fn metadata(&self) -> &ObjectMeta {
-                &self.metadata
-            }
-
-            fn metadata_mut(&mut self) -> &mut ObjectMeta {
-                &mut self.metadata
-            }
-        }
+        client::kind!($name as $kind, "snapshot.storage.k8s.io", "v1", $plural, $scope);
     };
 }
 

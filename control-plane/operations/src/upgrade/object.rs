@@ -7,8 +7,7 @@ use std::{
 
 use api::{GroupVersionResource, objects};
 use k8s_openapi::{
-    ClusterResourceScope, Metadata, Resource,
-    apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
+    Resource as _, apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use serde::{Deserialize, Serialize, Serializer};
@@ -203,26 +202,7 @@ pub enum Target {
     RolledBack,
 }
 
-impl Resource for Upgrade {
-    const API_VERSION: &'static str = "kontiki.io/v1";
-    const GROUP: &'static str = GROUP;
-    const KIND: &'static str = "Upgrade";
-    const VERSION: &'static str = "v1";
-    const URL_PATH_SEGMENT: &'static str = RESOURCE;
-    type Scope = ClusterResourceScope;
-}
-
-impl Metadata for Upgrade {
-    type Ty = ObjectMeta;
-
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-
-    fn metadata_mut(&mut self) -> &mut ObjectMeta {
-        &mut self.metadata
-    }
-}
+client::kind!(Upgrade, "kontiki.io", "v1", "upgrades", ClusterResourceScope);
 
 impl Serialize for Upgrade {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
