@@ -1,8 +1,6 @@
 //! Cluster set administration. Each function takes a client with full permissions, and returns once the
 //! change has taken effect.
 
-use std::sync::Arc;
-
 use api::bootstrap_token;
 use async_recursion::async_recursion as boxed;
 use client::{Client, error::chain, grpc::ConnectError};
@@ -139,7 +137,7 @@ pub async fn join(client: &Client, name: &str, invitation: Invitation) -> Result
         next_token: None,
         previous_tokens: Vec::new(),
     };
-    let as_guest = connect(&access)?;
+    let as_guest = access.client()?;
     let published = ClusterInfo::read(&as_guest).await.map_err(|why| {
         refused(format!(
             "cannot use the hub at {url}: {}. Its certificate must include that address: see --tls-san",
@@ -155,7 +153,7 @@ pub async fn join(client: &Client, name: &str, invitation: Invitation) -> Result
         secret,
         is_member,
     };
-    let profile = request_join(&as_guest, &connect(&access)?, &id, &request).await?;
+    let profile = request_join(&as_guest, &access.client()?, &id, &request).await?;
     if published.urls().contains(&url) {
         (access.servers, access.follows_servers) = (published.urls(), true);
     }
@@ -178,7 +176,7 @@ pub async fn leave(client: &Client) -> Result<Option<String>, Error> {
     let namespace = namespace_of(&membership.name);
     let mut notify_error = None;
     if let Some(access) = &membership.hub {
-        let (hub, patch) = (connect(access)?, json!({"metadata": {"labels": {LEAVING_LABEL: "true"}}}));
+        let (hub, patch) = (access.client()?, json!({"metadata": {"labels": {LEAVING_LABEL: "true"}}}));
         notify_error = failure_of(hub.namespaced::<Lease>(&namespace).merge(MEMBER, &patch)).await;
     } else if let Some(other) = members(client).await?.iter().find(|other| other.name != membership.name) {
         return Err(refused(format!(
@@ -238,7 +236,7 @@ pub async fn status(client: &Client) -> Result<Status, Error> {
     let Membership { name, set, hub, is_leaving } = require_member(client).await?;
     let mut hub_failure = None;
     if let Some(access) = hub {
-        hub_failure = failure_of(connect(&access)?.namespaced::<ClusterProfile>(NAMESPACE).get(&name)).await;
+        hub_failure = failure_of(access.client()?.namespaced::<ClusterProfile>(NAMESPACE).get(&name)).await;
     }
     let is_suspended = !restore::suspended_credentials(client).await?.is_empty();
     Ok(Status { name, hub: set, is_leaving, is_suspended, hub_failure, members: members(client).await? })
@@ -331,10 +329,6 @@ async fn require_hub(client: &Client) -> Result<Membership, Error> {
 
 async fn members(client: &Client) -> Result<Vec<Cluster>, Error> {
     Ok(client.namespaced::<ClusterProfile>(NAMESPACE).list().await?.iter().filter_map(Cluster::of).collect())
-}
-
-fn connect(access: &HubAccess) -> Result<Client, Error> {
-    Ok(Client::new(Arc::new(access.connect()?)))
 }
 
 /// Awaits a request to the hub, and returns an error message if it fails or times out.

@@ -1,5 +1,7 @@
 //! The membership Secret, which holds this cluster's name and its hub connection settings.
 
+use std::sync::Arc;
+
 use client::{
     Client, Error,
     grpc::{ClientTls, ConnectError, Remote, Token},
@@ -84,6 +86,10 @@ impl Membership {
 impl HubAccess {
     pub(crate) fn connect(&self) -> Result<Remote, ConnectError> {
         Ok(Remote::connect(&self.endpoints(), &self.tls())?.with_token(Token::fixed(&self.token)))
+    }
+
+    pub(crate) fn client(&self) -> Result<Client, ConnectError> {
+        Ok(Client::new(Arc::new(self.connect()?)))
     }
 
     /// Stores `new` only if the stored value still equals `self`, so that a concurrent credential renewal is

@@ -1,7 +1,5 @@
 //! Rotates the member's credential at the hub's request. The plugins restart when the stored token changes.
 
-use std::sync::Arc;
-
 use api::{
     Reason,
     bootstrap_token::{self, SECRET_CHARS},
@@ -59,14 +57,8 @@ async fn step(client: &Client, member: &Member, is_due: bool, is_cut_off: bool) 
             let previous = if is_cut_off { &access.previous_tokens[..] } else { &[] };
             for token in access.next_token.iter().chain(previous) {
                 let candidate = switch_token(&access, token);
-                let remote =
-                    candidate.connect().map_err(|why| Error::internal("connect to", "the hub", why))?;
-                if Client::new(Arc::new(remote))
-                    .namespaced::<ClusterProfile>(NAMESPACE)
-                    .get(&member.name)
-                    .await
-                    .is_ok()
-                {
+                let hub = candidate.client().map_err(|why| Error::internal("connect to", "the hub", why))?;
+                if hub.namespaced::<ClusterProfile>(NAMESPACE).get(&member.name).await.is_ok() {
                     return access.replace(client, candidate).await.map(|()| false);
                 }
             }

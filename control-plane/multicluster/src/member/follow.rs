@@ -77,8 +77,7 @@ fn candidates(stored: &HubAccess, current: &HubAccess) -> Vec<HubAccess> {
 /// Checks that the hub is reachable with a configuration before that configuration is stored. If an unusable
 /// configuration were stored, the member could never fetch a corrected one (invariant C10).
 async fn reaches_hub(access: &HubAccess) -> bool {
-    let Ok(remote) = access.connect() else { return false };
-    let hub = Client::new(Arc::new(remote));
+    let Ok(hub) = access.client() else { return false };
     tokio::time::timeout(HUB_TIMEOUT, ClusterInfo::read(&hub)).await.is_ok_and(|read| read.is_ok())
 }
 
