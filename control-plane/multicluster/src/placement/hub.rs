@@ -394,12 +394,9 @@ impl Controller {
         }
         let patch =
             json!({"metadata": {"resourceVersion": placement.metadata.resource_version}, "status": status});
-        let written = self
-            .api
-            .patch(&target(kinds::placements(), key).subresource("status"), PatchType::Merge, &patch)
-            .await?;
-        placement.metadata.resource_version = Some(meta::resource_version(&written).to_owned());
-        let old = std::mem::replace(&mut placement.status, status.clone());
+        let written =
+            self.api.0.namespaced::<Placement>(&key.namespace).merge_status(&key.name, &patch).await?;
+        let old = std::mem::replace(placement, written).status;
         for cluster in &status.clusters {
             let was_replaced =
                 old.clusters.iter().any(|one| one.name == cluster.name && shares::is_replaced(one.state));
@@ -515,11 +512,7 @@ async fn set_finalizer(api: &Access, placement: &mut Placement, is_wanted: bool)
     }
     all.retain(|one| one != FINALIZER);
     all.extend(is_wanted.then(|| FINALIZER.to_owned()));
-    let patch =
-        json!({"metadata": {"resourceVersion": placement.metadata.resource_version, "finalizers": all}});
-    let target = target(kinds::placements(), &ObjectKey::of(&placement.metadata));
-    let written = api.patch(&target, PatchType::Merge, &patch).await?;
-    placement.metadata.resource_version = Some(meta::resource_version(&written).to_owned());
+    *placement = api.0.merge_if_unchanged(&*placement, json!({"metadata": {"finalizers": all}})).await?;
     Ok(())
 }
 
