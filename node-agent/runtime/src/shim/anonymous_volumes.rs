@@ -5,13 +5,13 @@
 //! resolved path cannot be swapped for a symlink afterward.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, Metadata};
-use std::io;
+use std::fs::{self, File, Metadata};
+use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use libcontainer::oci_spec::runtime::Mount;
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags};
+use rustix::fs::{AtFlags, CWD, SeekFrom, Timespec, Timestamps, XattrFlags, seek};
 
 use super::protocol::AnonymousVolumes;
 use crate::error::{Error, Result};
@@ -102,7 +102,8 @@ impl Copier {
         let inode = (found.dev(), found.ino());
         // Every entry counts as at least 512 bytes, the size of its tar header.
         let first_name = self.linked.get(&inode).cloned();
-        let bytes = if found.is_file() && first_name.is_none() { found.len().max(512) } else { 512 };
+        let allocated = found.len().min(found.blocks() * 512);
+        let bytes = if found.is_file() && first_name.is_none() { allocated.max(512) } else { 512 };
         let left = self.bytes_left.checked_sub(bytes).filter(|_| depth <= LAYER_DEPTH_MAX);
         self.bytes_left = left.ok_or_else(|| io::Error::other("the volumes are too large or too deep"))?;
         if let Some(first_name) = first_name {
@@ -117,7 +118,7 @@ impl Copier {
         } else if found.is_symlink() {
             std::os::unix::fs::symlink(fs::read_link(from)?, to)?;
         } else if found.is_file() {
-            fs::copy(from, to)?;
+            copy_sparse(&File::open(from)?, &File::create_new(to)?, found.len())?;
             if found.nlink() > 1 {
                 self.linked.insert(inode, to.to_path_buf());
             }
@@ -130,6 +131,21 @@ impl Copier {
             rustix::fs::lsetxattr(to, CAPABILITIES, &value[..length], XattrFlags::empty())?;
         }
         Ok(())
+    }
+}
+
+/// Copies a file and keeps its holes, which do not count toward the image's size.
+fn copy_sparse(from: &File, mut to: &File, length: u64) -> io::Result<()> {
+    let mut end = 0;
+    loop {
+        let start = match seek(from, SeekFrom::Data(end)) {
+            Err(rustix::io::Errno::NXIO) => return to.set_len(length),
+            start => start?,
+        };
+        end = seek(from, SeekFrom::Hole(start))?;
+        seek(from, SeekFrom::Start(start))?;
+        seek(to, SeekFrom::Start(start))?;
+        io::copy(&mut from.take(end - start), &mut to)?;
     }
 }
 
@@ -186,6 +202,22 @@ mod tests {
         assert_eq!((file.len(), file.mode() & 0o777, file.nlink()), (10_000, 0o640, 2));
         assert_eq!(fs::read_link(data.join("out")).unwrap(), Path::new("/etc"));
         assert_eq!(fs::read_dir(etc).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn holes_are_kept_and_take_nothing_from_the_budget() {
+        use std::os::unix::fs::FileExt;
+
+        let directory = tempfile::tempdir().unwrap();
+        let [from, to] = ["from", "to"].map(|name| directory.path().join(name));
+        let file = File::create(&from).unwrap();
+        file.set_len(8 << 20).unwrap();
+        for offset in [0, 4 << 20] {
+            file.write_all_at(b"data", offset).unwrap();
+        }
+        Copier { bytes_left: 1 << 20, linked: BTreeMap::new() }.copy(&from, &to, 0).unwrap();
+        assert!(fs::read(&from).unwrap() == fs::read(&to).unwrap());
+        assert!(to.metadata().unwrap().blocks() * 512 < 1 << 20);
     }
 
     #[test]
