@@ -42,7 +42,11 @@ fn commands_report_invalid_arguments() -> anyhow::Result<()> {
     refused(&["server"], &["--data-dir"])?;
     refused(&["agent"], &["name"])?;
     refused(&["agent", "--join", "192.0.2.1"], &["--token"])?;
-    refused(&["server", "--join", "192.0.2.1", "--token", "abc"], &["ID.SECRET.HASH"])?;
+    let joining = text(&dir.path().join("joining"));
+    refused(
+        &["server", "--data-dir", &joining, "--join", "192.0.2.1", "--token", "abc"],
+        &["ID.SECRET.HASH"],
+    )?;
     refused(&["token", "create", "--data-dir", &none], &["contains no cluster keys", &none])?;
     refused(&["leave", "--data-dir", &none], &["not the data directory of a server", &none])?;
     for command in ["status", "down"] {
