@@ -312,7 +312,7 @@ impl Flags {
         options.name = self.name.clone();
         options.data_dir = self.data_dir.clone().unwrap_or_else(|| format!("{}.kontiki", self.name).into());
         let members = initial_members(&self.initial_cluster, &self.name, &peer_url);
-        options.members = members.map_err(|why| refuse("initial-cluster", &why))?;
+        options.members = members.map_err(|why| refuse("initial-cluster", &why.to_string()))?;
         options.cluster_state = match self.initial_cluster_state.as_str() {
             "existing" => ClusterState::Existing,
             _ => ClusterState::New,
@@ -378,18 +378,23 @@ impl Flags {
     }
 }
 
+/// An entry of `--initial-cluster` that lacks a name.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} is not NAME=URL")]
+pub(crate) struct MalformedMember(String);
+
 /// Parses `--initial-cluster` into peer URLs by name. An empty list means the member `name` alone.
 pub(crate) fn initial_members(
     list: &[String],
     name: &str,
     url: &str,
-) -> Result<BTreeMap<String, String>, String> {
+) -> Result<BTreeMap<String, String>, MalformedMember> {
     if list.is_empty() {
         return Ok(BTreeMap::from([(name.to_owned(), url.trim_end_matches('/').to_owned())]));
     }
     let mut members = BTreeMap::new();
     for member in list {
-        let (name, url) = member.split_once('=').ok_or_else(|| format!("{member} is not NAME=URL"))?;
+        let (name, url) = member.split_once('=').ok_or_else(|| MalformedMember(member.clone()))?;
         members.insert(name.trim().to_owned(), url.trim().trim_end_matches('/').to_owned());
     }
     Ok(members)
