@@ -70,7 +70,7 @@ async fn only_its_writers_add_change_or_remove_a_key() {
     ] {
         let (resource, subresource) = path.split_once('/').unwrap();
         let target = at(resource, "x").subresource(subresource);
-        // The status of a Deployment ignores labels, whoever writes it.
+        // A write to a Deployment's status subresource ignores labels for every user.
         let fields =
             if path == "deployments/status" { &["annotations"][..] } else { &["labels", "annotations"] };
         for &field in fields {
