@@ -302,6 +302,15 @@ pub fn is_open_to_all(what: &Attributes) -> bool {
     matches!(what.verb.as_str(), "get" | "head") && !what.is_resource() && (health || path == "/version")
 }
 
+/// Whether the request reads the service account issuer's OpenID configuration or public keys. An anonymous
+/// client may do so if it is authorized.
+pub fn is_issuer_discovery(what: &Attributes) -> bool {
+    let path = what.path.strip_suffix('/').unwrap_or(&what.path);
+    matches!(what.verb.as_str(), "get" | "head")
+        && what.moment.is_none()
+        && matches!(path, "/.well-known/openid-configuration" | "/openid/v1/jwks")
+}
+
 /// Whether the request reads a current discovery or OpenAPI document.
 pub fn is_discovery(what: &Attributes) -> bool {
     let is_document = matches!(what.path.split('/').nth(1), Some("api" | "apis" | "openapi"));

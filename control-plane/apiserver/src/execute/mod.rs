@@ -198,7 +198,7 @@ impl Executor {
         let class = flow_control.classify(requester, what);
         let (is_public, is_long) = (request::is_open_to_all(what), what.is_long_running());
         let stages = async {
-            if requester.is_anonymous() && !is_public {
+            if requester.is_anonymous() && !is_public && !request::is_issuer_discovery(what) {
                 return Err(unauthorized());
             }
             let allotted =
@@ -216,7 +216,8 @@ impl Executor {
                 }
                 let decision =
                     authorizer.authorize(requester, what).instrument(traces::stage("authorization"));
-                entry.record_decision(decision.await)?;
+                let refusal = |status| if requester.is_anonymous() { unauthorized() } else { status };
+                entry.record_decision(decision.await).map_err(refusal)?;
                 self.route(request, entry.objects()).await
             };
             let (route, _past_permit) = self.until(deadline, authorization).await?;

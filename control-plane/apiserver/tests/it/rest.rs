@@ -142,6 +142,26 @@ async fn anonymous_requests_reach_only_health_endpoints() {
 }
 
 #[tokio::test]
+async fn rbac_opens_only_issuer_discovery_to_anonymous_clients() {
+    let cluster = Cluster::start().await;
+    let (mut admin, mut anonymous) = (cluster.admin().await, cluster.without_certificate().await);
+    let paths = ["/.well-known/openid-configuration", "/openid/v1/jwks"];
+    for path in paths {
+        assert_eq!(anonymous.get(path).await.code, 401, "{path}");
+    }
+    let everyone = json!({"kind": "Group", "name": "system:unauthenticated"});
+    admin.bind_cluster_role("system:discovery", json!({"kind": "User", "name": "system:anonymous"})).await;
+    admin.bind_cluster_role("system:service-account-issuer-discovery", everyone).await;
+    for path in paths {
+        wait_for(path, async || anonymous.get(path).await.code == 200).await;
+        assert_eq!(anonymous.post(path, &json!({})).await.code, 401, "{path}");
+    }
+    for closed in ["/api", "/apis", "/openapi/v2", "/openid/v1/jwks/x"] {
+        assert_eq!(anonymous.get(closed).await.code, 401, "{closed}");
+    }
+}
+
+#[tokio::test]
 async fn an_unhealthy_plugin_shows_its_reason_only_to_monitoring_and_leaves_the_server_ready() {
     struct Unhealthy;
     impl kontiki_apiserver::Report for Unhealthy {

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::mapping::{Compiler, Mapping};
-use crate::request::{Attributes, is_open_to_all};
+use crate::request::{Attributes, is_issuer_discovery, is_open_to_all};
 
 /// An error loading an authentication configuration.
 #[derive(Debug, thiserror::Error)]
@@ -180,11 +180,11 @@ pub fn read(text: &str, own: &[String]) -> Result<Vec<(Issuer, Mapping)>, Config
     if faults.is_empty() { Ok(issuers) } else { Err(ConfigError::Fields(faults)) }
 }
 
-/// Anonymous access is fixed to the health and version endpoints. Rejects a configuration that disables or
-/// extends it.
+/// Anonymous access is fixed to the health, version and issuer discovery endpoints. Rejects a configuration
+/// that disables or extends it.
 fn check_anonymous(anonymous: &Anonymous, faults: &mut Vec<Cause>) {
-    const WHY: &str =
-        "requests without credentials reach /livez, /readyz, /healthz and /version, which cannot be changed";
+    const WHY: &str = "requests without credentials reach /livez, /readyz, /healthz, /version and, if \
+                       authorized, service account issuer discovery, which cannot be changed";
     if !anonymous.enabled {
         faults.push(Cause::invalid("anonymous.enabled", &json!(false), WHY));
     }
@@ -192,7 +192,8 @@ fn check_anonymous(anonymous: &Anonymous, faults: &mut Vec<Cause>) {
         faults.push(Cause::required("anonymous.conditions", WHY));
     }
     for (at, condition) in anonymous.conditions.iter().enumerate() {
-        if !is_open_to_all(&Attributes::of_path(&http::Method::GET, &condition.path)) {
+        let what = Attributes::of_path(&http::Method::GET, &condition.path);
+        if !is_open_to_all(&what) && !is_issuer_discovery(&what) {
             faults.push(Cause::invalid(
                 format!("anonymous.conditions[{at}].path"),
                 &json!(condition.path),
