@@ -21,8 +21,10 @@ impl Udp {
     pub fn is_stale(&self, before: &Self, service_cidrs: &[IpNet], flow: &Flow) -> bool {
         let is_translated = flow.endpoint != flow.destination;
         match self.serving(flow) {
+            // There is no better endpoint, and the current one may be only briefly unready.
+            Some(serving) if serving.is_empty() => false,
             // A flow that started before the Service had endpoints bypasses NAT.
-            Some(serving) if !is_translated => !serving.is_empty(),
+            Some(_) if !is_translated => true,
             Some(serving) => !serving.contains(&(flow.endpoint.ip(), flow.endpoint.port())),
             // The Service was deleted. If that happened while the agent was down, `before` does not list the
             // Service, and the flow can be recognized only by its destination being in a Service CIDR.
@@ -59,7 +61,7 @@ mod tests {
             ("10.96.0.5:53", "10.244.0.3:53", true),
             ("10.96.0.5:53", "10.244.0.2:54", true),
             ("10.96.0.5:53", "10.96.0.5:53", true),
-            ("10.96.0.6:53", "10.244.0.2:53", true),
+            ("10.96.0.6:53", "10.244.0.2:53", false),
             ("10.96.0.7:53", "10.244.0.2:53", true),
             ("10.97.0.7:53", "10.244.0.2:53", true),
             // Cluster DNS has an address in the Service CIDR, but its traffic is not translated like that of

@@ -138,6 +138,7 @@ pub type Faults = BTreeMap<ObjectKey, String>;
 struct Endpoint {
     address: IpAddr,
     ready: bool,
+    serving: bool,
     serving_while_terminating: bool,
     local: bool,
     /// Whether the endpoint is in another cluster and its Service prefers nearby endpoints.
@@ -316,12 +317,14 @@ impl Planner {
         let namespace = slice.metadata.namespace.as_deref().unwrap_or_default();
         let ports = slice.ports.iter().flatten().filter_map(|port| {
             let protocol = Protocol::read(port.protocol.as_deref())?;
-            Some(((port.name.clone().unwrap_or_default(), protocol), u16::try_from(port.port?).ok()?))
+            let number = u16::try_from(port.port?).ok().filter(|number| *number != 0)?;
+            Some(((port.name.clone().unwrap_or_default(), protocol), number))
         });
         let is_fallback = labels.contains_key("multicluster.kontiki.io/fallback");
-        let endpoints = slice.endpoints.iter().flatten().flat_map(|endpoint| {
+        let endpoints = slice.endpoints.iter().flatten().filter_map(|endpoint| {
             let conditions = endpoint.conditions.clone().unwrap_or_default();
             let terminating = conditions.terminating.unwrap_or(false);
+            let serving = conditions.serving.unwrap_or(true);
             let local = endpoint.node_name.as_deref() == Some(self.options.node_name.as_str());
             let hints = endpoint.hints.clone().unwrap_or_default();
             let nodes = hints.for_nodes.filter(|nodes| !nodes.is_empty());
@@ -329,16 +332,16 @@ impl Planner {
                 nodes.map(|nodes| nodes.iter().any(|node| node.name == self.options.node_name));
             let for_zones: Vec<String> =
                 hints.for_zones.into_iter().flatten().map(|zone| zone.name).collect();
-            endpoint.addresses.iter().filter_map(move |address| {
-                Some(Endpoint {
-                    address: address_of(address, self.options.family())?,
-                    for_this_node,
-                    for_zones: for_zones.clone(),
-                    ready: conditions.ready.unwrap_or(true),
-                    serving_while_terminating: terminating && conditions.serving.unwrap_or(false),
-                    local,
-                    is_fallback,
-                })
+            Some(Endpoint {
+                // The API gives no meaning to further addresses.
+                address: address_of(endpoint.addresses.first()?, self.options.family())?,
+                for_this_node,
+                for_zones,
+                ready: conditions.ready.unwrap_or(true),
+                serving,
+                serving_while_terminating: terminating && serving,
+                local,
+                is_fallback,
             })
         });
         Some(Slice {
@@ -409,7 +412,7 @@ impl Planner {
     /// if terminating.
     fn allow_flows(&self, udp: &mut Udp, service: &ObjectKey, addresses: &[IpAddr], port: &Port) {
         let endpoints = self.endpoints(service, port).into_iter();
-        let serving = endpoints.filter(|(endpoint, _)| endpoint.ready || endpoint.serving_while_terminating);
+        let serving = endpoints.filter(|(endpoint, _)| endpoint.ready || endpoint.serving);
         let serving: BTreeSet<Backend> = serving.map(|(_, back)| back).collect();
         udp.services.extend(addresses.iter().map(|address| ((*address, port.port), serving.clone())));
         udp.node_ports.extend(port.node_port.map(|node_port| (node_port, serving)));

@@ -100,6 +100,21 @@ fn only_ready_endpoints_get_traffic_and_terminating_ones_when_none_is_ready() {
 }
 
 #[test]
+fn slices_are_read_as_kube_proxy_reads_them() {
+    let terminating =
+        json!({"addresses": ["10.244.1.2"], "conditions": {"ready": false, "terminating": true}});
+    for (port, endpoint, expect) in [
+        (80, terminating, "10.244.1.2:80"),
+        (80, json!({"addresses": ["10.244.1.3", "10.244.1.2"]}), "10.244.1.3:80"),
+        (0, json!({"addresses": ["10.244.1.2"]}), ""),
+    ] {
+        let mut planner = with_web(json!({}));
+        put_slice(&mut planner, "web", port, json!([endpoint]));
+        assert_eq!(backends(&planner).join(" "), expect, "{endpoint}");
+    }
+}
+
+#[test]
 fn every_endpoint_of_a_large_service_gets_traffic_up_to_a_limit() {
     for (count, expected) in [(5000, 5000), (9000, crate::limits::PORT_ENDPOINTS_MAX)] {
         let mut planner = with_web(json!({}));
