@@ -70,6 +70,9 @@ pub const AFFINITY_ELEMENTS: usize = 32;
 /// take about 3 s, whereas the element budgets alone would allow 16 times as many.
 #[cfg(feature = "proxy")]
 pub const PORT_ENDPOINTS_MAX: usize = 8192;
+/// Maximum endpoints per Service port for a `Local` traffic policy: more pods than a node runs.
+#[cfg(feature = "proxy")]
+pub const LOCAL_ENDPOINTS_MAX: usize = 1024;
 /// How long the initial sync waits for the traffic claims table, which grants Services their ports on node
 /// addresses.
 #[cfg(feature = "proxy")]

@@ -35,6 +35,10 @@ pub enum Entry {
     Address(Frontend),
     /// The Service's node port.
     NodePort(NodeFrontend),
+    /// An external address, for the clients to which `externalTrafficPolicy: Local` applies.
+    LocalAddress(Frontend),
+    /// The node port, for the clients to which `externalTrafficPolicy: Local` applies.
+    LocalNodePort(NodeFrontend),
 }
 
 impl Entry {
@@ -43,6 +47,18 @@ impl Entry {
         match self {
             Self::Address(front) => format!("affinity-{}", front_name(front)),
             Self::NodePort((protocol, port)) => format!("node-affinity-{}-{port}", protocol.name()),
+            Self::LocalAddress(front) => format!("local-{}", Self::Address(front).chain()),
+            Self::LocalNodePort(front) => format!("local-{}", Self::NodePort(front).chain()),
+        }
+    }
+
+    /// Returns the name of the chain that selects one of `count` endpoints at random.
+    pub(super) fn pick_chain(self, count: usize) -> String {
+        match self {
+            Self::Address(_) => format!("pick-{count}"),
+            Self::NodePort(_) => format!("node-pick-{count}"),
+            Self::LocalAddress(_) => format!("local-pick-{count}"),
+            Self::LocalNodePort(_) => format!("local-node-pick-{count}"),
         }
     }
 }

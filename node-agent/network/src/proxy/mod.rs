@@ -18,12 +18,11 @@
 //! | `node-ports` | protocol . port | goto `node-pick-<n>` or `node-affinity-<key>` |
 //! | `node-endpoints` | protocol . port . index | pod address . pod port |
 //! | `hairpin` (set) | pod address . pod address | a pod that reaches itself through its service is masqueraded |
-//! | `keep-source` (set) | protocol . port | node ports of services that preserve the client IP (`externalTrafficPolicy: Local`) |
-//! | `keep-source-of` (set) | address . protocol . port | the same for external addresses and those of load balancers |
+//! | `local-services`, `local-node-ports` | as above | the same for external clients with `externalTrafficPolicy: Local`; drop without local endpoints |
+//! | `keep-source` (set) | protocol . port | `local-node-ports` also applies to pods that may be on other nodes |
 //! | `guarded` (set) | address . protocol . port | allows only clients in `sources` (`loadBalancerSourceRanges`) |
 //! | `pool-addresses`, `pool-ports` (sets) | address; address . protocol . port | the only open ports on a pool address |
-//! | `dead-node-ports` (set) | protocol . port | no endpoints for external clients, which are refused |
-//! | `internal-only` (set) | address . protocol . port | no endpoints for external clients |
+//! | `dead-services`, `dead-node-ports` (sets) | address . protocol . port; protocol . port | no endpoints, so clients are refused |
 //!
 //! Cluster IPs without endpoints are rejected by one rule per ServiceCIDR: a forwarded packet that still has
 //! such a destination was not translated.

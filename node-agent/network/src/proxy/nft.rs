@@ -8,11 +8,11 @@ use ipnet::IpNet;
 use super::{
     Loader, Options,
     affinity::{self, Affinity, Entry},
-    plan::{Backend, Desired, Frontend, NodeFrontend, Pick},
+    plan::{Backend, Desired, Frontend, LOCAL_INDEX, NodeFrontend, Pick},
 };
 pub use crate::nftables::Error;
 use crate::{
-    Family,
+    Family, limits,
     nftables::{Table, Transaction},
     pod::links::HOST_END_PREFIX,
 };
@@ -79,6 +79,7 @@ const CHAINS_MIN: usize = 64;
 /// chain.
 pub(super) fn chains(desired: &Desired) -> usize {
     let picks = desired.services.values().chain(desired.node_ports.values());
+    let picks = picks.chain(desired.local_services.values()).chain(desired.local_node_ports.values());
     picks.map(|pick| pick.count).max().unwrap_or(0).next_power_of_two().max(CHAINS_MIN)
 }
 
@@ -97,11 +98,19 @@ fn key(family: Family) -> String {
     format!("{} daddr . {NODE_KEY}", family.nft())
 }
 
+/// Returns the lookup key of the `sources` set. It avoids `meta l4proto`, because in a set of ranges, nft
+/// 1.0.6 swaps its bytes in a way that new kernels reject.
+fn source_key(family: Family) -> &'static str {
+    match family {
+        Family::V4 => "ip daddr . ip protocol . th dport . ip saddr",
+        Family::V6 => "ip6 daddr . ip6 nexthdr . th dport . ip6 saddr",
+    }
+}
+
 /// Returns the rule that marks connections to a Service address. A pod keeps its source address, because its
 /// own node translates the connection and therefore sees the replies.
 fn mark_service(options: &Options) -> String {
-    let (family, pods) = (options.family(), options.cluster_cidr);
-    format!("{} saddr != {pods} {} != @keep-source-of {MARK}", family.nft(), key(family))
+    format!("{} saddr != {} {MARK}", options.family().nft(), options.cluster_cidr)
 }
 
 /// Returns the rules that mark connections to a node port. Only local pods of the built-in network are
@@ -109,7 +118,7 @@ fn mark_service(options: &Options) -> String {
 fn mark_node_port(options: &Options) -> Vec<String> {
     let (ip, pods) = (options.family().nft(), options.cluster_cidr);
     let sources = [format!("{ip} saddr != {pods}"), format!("iifname != \"{HOST_END_PREFIX}*\"")];
-    sources.map(|source| format!("{source} {NODE_KEY} != @keep-source {MARK}")).into()
+    sources.map(|source| format!("{source} {MARK}")).into()
 }
 
 /// Returns a rule that rejects packets still addressed to a Service CIDR after DNAT, since no endpoint serves
@@ -136,16 +145,14 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
     };
     let (key, node_key) = (key(options.family()), NODE_KEY);
     let external = format!("{ip} saddr != {cluster_cidr} fib saddr type != local");
+    // A pod that may be on another node can keep its source address only with an endpoint on this node.
+    let elsewhere = format!("iifname != \"{HOST_END_PREFIX}*\" fib saddr type != local");
+    let dead = format!("ct status & dnat == 0 {key} @dead-services reject with {icmp} type port-unreachable");
     // An address from a load balancer pool is assigned to a node interface, but must expose only its Service.
     // `guard` drops packets for other ports. `node` translates any remaining packet, such as one for a
     // port without endpoints, to its own destination, which makes the kernel skip the host port chains.
     let at_pool = format!("{ip} daddr @pool-addresses meta l4proto {{ tcp, udp, sctp }}");
-    // Avoid `meta l4proto` here. In a set of ranges, nft 1.0.6 swaps its bytes in a way that new kernels
-    // reject.
-    let source_key = match options.family() {
-        Family::V4 => "ip daddr . ip protocol . th dport . ip saddr",
-        Family::V6 => "ip6 daddr . ip6 nexthdr . th dport . ip6 saddr",
-    };
+    let source_key = source_key(options.family());
     let _ = write!(
         text,
         "table {ip} {table} {{
@@ -153,37 +160,29 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \tmap endpoints {{ typeof {key} . numgen random mod 2 : {ip} daddr . th dport; }}
 \tmap node-ports {{ typeof {node_key} : verdict; }}
 \tmap node-endpoints {{ typeof {node_key} . numgen random mod 2 : {ip} daddr . th dport; }}
+\tmap local-services {{ typeof {key} : verdict; }}
+\tmap local-node-ports {{ typeof {node_key} : verdict; }}
 \tset hairpin {{ type {address} . {address}; }}
 \tset keep-source {{ type inet_proto . inet_service; }}
 \tset dead-node-ports {{ type inet_proto . inet_service; }}
-\tset keep-source-of {{ type {address} . inet_proto . inet_service; }}
-\tset internal-only {{ type {address} . inet_proto . inet_service; }}
+\tset dead-services {{ type {address} . inet_proto . inet_service; }}
 \tset guarded {{ type {address} . inet_proto . inet_service; }}
 \tset pool-addresses {{ typeof {ip} daddr; }}
 \tset pool-ports {{ type {address} . inet_proto . inet_service; }}
 \tset sources {{ type {address} . inet_proto . inet_service . {address}; flags interval; }}
 "
     );
-    let (mark_inside, mark_outside) = (mark_service(options), mark_node_port(options).join("\n\t\t"));
-    for count in 1..=chains {
-        let choice = format!("numgen random mod {count}");
-        let (inside, outside) = (chain("", count), chain("node-", count));
-        let _ = write!(
-            text,
-            "\tchain {inside} {{\n\t\t{mark_inside}\n\t\tdnat {ip} to {key} . {choice} map @endpoints\n\t}}\n\
-             \tchain {outside} {{\n\t\t{mark_outside}\n\
-             \t\tdnat {ip} to {node_key} . {choice} map @node-endpoints\n\t}}\n"
-        );
-    }
+    pick_chains(text, options, chains);
     let _ = write!(
         text,
         "\tchain node {{
 \t\t{ip} daddr @pool-addresses dnat {ip} to {ip} daddr
-\t\t{node_key} @dead-node-ports {external} return
+\t\t{node} {external} {node_key} vmap @local-node-ports
+\t\t{node} {node_key} @keep-source {elsewhere} {node_key} vmap @local-node-ports
 \t\t{node} {node_key} vmap @node-ports
 \t}}
 \tchain dispatch {{
-\t\t{key} @internal-only {external} goto node
+\t\t{external} {key} vmap @local-services
 \t\t{key} vmap @services
 \t\tgoto node
 \t}}
@@ -197,9 +196,9 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \t}}
 \tchain postrouting {{
 \t\ttype nat hook postrouting priority srcnat; policy accept;
-\t\tmeta mark & 0x4000 != 0 {UNMARK} masquerade
+\t\tmeta mark & 0x4000 != 0 {UNMARK} masquerade fully-random
 \t\t{localhost_source}
-\t\tct status dnat {ip} saddr . {ip} daddr @hairpin masquerade
+\t\tct status dnat {ip} saddr . {ip} daddr @hairpin masquerade fully-random
 \t}}
 \tchain refuse {{
 \t\t{refusal}
@@ -207,10 +206,12 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \tchain forward {{
 \t\ttype filter hook forward priority filter; policy accept;
 \t\tct state new jump refuse
+\t\tct state new {dead}
 \t}}
 \tchain output-filter {{
 \t\ttype filter hook output priority filter; policy accept;
 \t\tct state new jump refuse
+\t\tct state new {dead}
 \t}}
 \tchain input {{
 \t\ttype filter hook input priority filter; policy accept;
@@ -222,6 +223,10 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \t\tct state new {key} @guarded {source_key} != @sources drop
 \t\tct state new {at_pool} {key} != @pool-ports drop
 \t}}
+\tchain output-guard {{
+\t\ttype filter hook output priority mangle; policy accept;
+\t\tct state new {key} @guarded {source_key} != @sources drop
+\t}}
 \tchain martian {{
 \t\ttype filter hook prerouting priority raw; policy accept;
 \t\t{localhost_destination}
@@ -229,6 +234,28 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 }}
 "
     );
+}
+
+/// Appends the chains that select one of up to `chains` endpoints. Those for local endpoints mark nothing,
+/// so clients keep their source address.
+fn pick_chains(text: &mut String, options: &Options, chains: usize) {
+    let (ip, key) = (options.family().nft(), key(options.family()));
+    for (prefix, key, marks) in [
+        ("", key.as_str(), mark_service(options)),
+        ("node-", NODE_KEY, mark_node_port(options).join("\n\t\t")),
+    ] {
+        for count in 1..=chains {
+            let (dnat, map) = (
+                format!("dnat {ip} to {key} . numgen random mod {count}"),
+                format!("map @{prefix}endpoints"),
+            );
+            let _ = writeln!(text, "\tchain {prefix}pick-{count} {{\n\t\t{marks}\n\t\t{dnat} {map}\n\t}}");
+            if count <= limits::LOCAL_ENDPOINTS_MAX {
+                let rule = format!("{dnat} offset {LOCAL_INDEX} {map}");
+                let _ = writeln!(text, "\tchain local-{prefix}pick-{count} {{\n\t\t{rule}\n\t}}");
+            }
+        }
+    }
 }
 
 /// Returns a transaction that changes `before` into `after`; empty if they are equal.
@@ -249,8 +276,7 @@ pub(super) fn elements(options: &Options, before: &Desired, after: &Desired) -> 
     verdicts(&mut writer, "delete", before, after);
     targets(&mut writer, "delete", before, after);
     let fronts = [
-        ("keep-source-of", &before.keep_source_of, &after.keep_source_of),
-        ("internal-only", &before.internal_only, &after.internal_only),
+        ("dead-services", &before.dead_services, &after.dead_services),
         ("guarded", &before.guarded, &after.guarded),
         ("pool-ports", &before.pool_ports, &after.pool_ports),
     ];
@@ -278,8 +304,28 @@ pub(super) fn elements(options: &Options, before: &Desired, after: &Desired) -> 
 
 /// Adds or deletes the verdict map elements that are in `of` but not in `against`.
 fn verdicts(writer: &mut Transaction, verb: &str, of: &Desired, against: &Desired) {
-    writer.elements(verb, "services", changed(&of.services, &against.services).map(service));
-    writer.elements(verb, "node-ports", changed(&of.node_ports, &against.node_ports).map(node_port));
+    for (map, of, against, entry) in [
+        ("services", &of.services, &against.services, Entry::Address as fn(_) -> _),
+        ("local-services", &of.local_services, &against.local_services, Entry::LocalAddress as fn(_) -> _),
+    ] {
+        let element =
+            |(to, pick): (&Frontend, &Pick)| format!("{} : {}", front(to), verdict(entry(*to), *pick));
+        writer.elements(verb, map, changed(of, against).map(element));
+    }
+    for (map, of, against, entry) in [
+        ("node-ports", &of.node_ports, &against.node_ports, Entry::NodePort as fn(_) -> _),
+        (
+            "local-node-ports",
+            &of.local_node_ports,
+            &against.local_node_ports,
+            Entry::LocalNodePort as fn(_) -> _,
+        ),
+    ] {
+        let element = |(to, pick): (&NodeFrontend, &Pick)| {
+            format!("{} : {}", node_front(to), verdict(entry(*to), *pick))
+        };
+        writer.elements(verb, map, changed(of, against).map(element));
+    }
 }
 
 /// Adds or deletes the endpoints and related set elements that `of` has and `against` lacks.
@@ -288,9 +334,9 @@ fn targets(writer: &mut Transaction, verb: &str, of: &Desired, against: &Desired
     let node_endpoints = changed(&of.node_endpoints, &against.node_endpoints);
     writer.elements(verb, "node-endpoints", node_endpoints.map(node_endpoint));
     writer.elements(verb, "hairpin", of.hairpin.difference(&against.hairpin).map(hairpin));
-    writer.elements(verb, "keep-source", of.keep_source.difference(&against.keep_source).map(dead));
+    writer.elements(verb, "keep-source", of.keep_source.difference(&against.keep_source).map(node_front));
     let dead_ports = of.dead_node_ports.difference(&against.dead_node_ports);
-    writer.elements(verb, "dead-node-ports", dead_ports.map(dead));
+    writer.elements(verb, "dead-node-ports", dead_ports.map(node_front));
 }
 
 /// Returns the entries of `of` that are missing or different in `against`.
@@ -304,21 +350,21 @@ fn changed<'a, K: Ord, V: PartialEq>(
 /// Returns the rules of a session affinity chain. It marks packets for masquerading like the `pick` chains,
 /// which choose a random endpoint, and falls back to one of those chains.
 fn affinity_rules(options: &Options, entry: Entry, affinity: &Affinity) -> Vec<String> {
-    let (marks, prefix) = match entry {
-        Entry::Address(_) => (vec![mark_service(options)], ""),
-        Entry::NodePort(_) => (mark_node_port(options), "node-"),
+    let marks = match entry {
+        Entry::Address(_) => vec![mark_service(options)],
+        Entry::NodePort(_) => mark_node_port(options),
+        Entry::LocalAddress(_) | Entry::LocalNodePort(_) => Vec::new(),
     };
-    let any = format!("goto {}", chain(prefix, affinity.backends.len()));
+    let any = format!("goto {}", entry.pick_chain(affinity.backends.len()));
     marks.into_iter().chain(affinity.rules(options)).chain([any]).collect()
 }
 
-fn chain(prefix: &str, count: usize) -> String {
-    format!("{prefix}pick-{count}")
-}
-
-fn service((to, pick): (&Frontend, &Pick)) -> String {
-    let chain = if pick.has_affinity { Entry::Address(*to).chain() } else { chain("", pick.count) };
-    format!("{} : goto {chain}", front(to))
+fn verdict(entry: Entry, pick: Pick) -> String {
+    match pick {
+        Pick { count: 0, .. } => "drop".to_owned(),
+        Pick { has_affinity: true, .. } => format!("goto {}", entry.chain()),
+        Pick { count, .. } => format!("goto {}", entry.pick_chain(count)),
+    }
 }
 
 fn front((address, protocol, port): &Frontend) -> String {
@@ -327,11 +373,6 @@ fn front((address, protocol, port): &Frontend) -> String {
 
 fn source((to, range): &(Frontend, IpNet)) -> String {
     format!("{} . {range}", front(to))
-}
-
-fn node_port((to, pick): (&NodeFrontend, &Pick)) -> String {
-    let chain = if pick.has_affinity { Entry::NodePort(*to).chain() } else { chain("node-", pick.count) };
-    format!("{} . {} : goto {chain}", to.0.name(), to.1)
 }
 
 fn endpoint((((address, protocol, port), at), (pod, target)): (&(Frontend, usize), &Backend)) -> String {
@@ -346,6 +387,6 @@ fn hairpin(address: &IpAddr) -> String {
     format!("{address} . {address}")
 }
 
-fn dead((protocol, port): &NodeFrontend) -> String {
+fn node_front((protocol, port): &NodeFrontend) -> String {
     format!("{} . {port}", protocol.name())
 }

@@ -38,6 +38,9 @@ use crate::{Family, limits};
 /// The node label that holds the topology zone.
 const ZONE: &str = "topology.kubernetes.io/zone";
 
+/// The index of a frontend's first endpoint for `externalTrafficPolicy: Local`, after its others.
+pub const LOCAL_INDEX: usize = limits::PORT_ENDPOINTS_MAX;
+
 /// Transport protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protocol {
@@ -88,7 +91,7 @@ pub type Backend = (IpAddr, u16);
 /// How an endpoint is selected for a new connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pick {
-    /// The number of endpoints.
+    /// The number of endpoints. Zero drops the packet, so that a retransmission can still succeed.
     pub count: usize,
     /// Whether a session affinity chain first looks up the client's previous endpoint.
     pub has_affinity: bool,
@@ -105,16 +108,18 @@ pub struct Desired {
     pub node_ports: BTreeMap<NodeFrontend, Pick>,
     /// Map `node-endpoints`.
     pub node_endpoints: BTreeMap<(NodeFrontend, usize), Backend>,
+    /// Map `local-services`.
+    pub local_services: BTreeMap<Frontend, Pick>,
+    /// Map `local-node-ports`.
+    pub local_node_ports: BTreeMap<NodeFrontend, Pick>,
     /// Set `keep-source`.
     pub keep_source: BTreeSet<NodeFrontend>,
     /// Set `dead-node-ports`.
     pub dead_node_ports: BTreeSet<NodeFrontend>,
     /// Set `hairpin`.
     pub hairpin: BTreeSet<IpAddr>,
-    /// Set `keep-source-of`.
-    pub keep_source_of: BTreeSet<Frontend>,
-    /// Set `internal-only`.
-    pub internal_only: BTreeSet<Frontend>,
+    /// Set `dead-services`.
+    pub dead_services: BTreeSet<Frontend>,
     /// Set `guarded`.
     pub guarded: BTreeSet<Frontend>,
     /// Set `sources`.
@@ -389,7 +394,8 @@ impl Planner {
             usable.retain(|(endpoint, _)| endpoint.serving_while_terminating);
         }
         let distinct: BTreeSet<_> = usable.into_iter().map(|(_, back)| back).collect();
-        distinct.into_iter().take(limits::PORT_ENDPOINTS_MAX).collect()
+        let count_max = if local_only { limits::LOCAL_ENDPOINTS_MAX } else { limits::PORT_ENDPOINTS_MAX };
+        distinct.into_iter().take(count_max).collect()
     }
 
     /// Keeps the endpoints hinted for this node, or else for its zone. Hints apply only if every endpoint has
@@ -505,7 +511,8 @@ impl Planner {
         for slice in self.slices_of(key) {
             searches += ports;
             endpoints += slice.endpoints.len();
-            per_address += slice.ports.len().min(ports) * slice.endpoints.len() * weight;
+            let local = slice.endpoints.iter().filter(|one| fronts.local_outside && one.local).count();
+            per_address += slice.ports.len().min(ports) * (slice.endpoints.len() + local) * weight;
         }
         let has_node_ports = fronts.ports.iter().any(|port| port.node_port.is_some());
         let least = searches + per_address * (fronts.cluster.len() + usize::from(has_node_ports));
@@ -545,33 +552,36 @@ impl Planner {
         outer: &[(IpAddr, bool)],
         outside: &[Backend],
     ) {
-        let inside = self.backends(key, port, fronts.local_inside);
-        // `externalTrafficPolicy: Local` must not cut off clients inside the cluster.
-        let refuses_external = fronts.local_outside && outside.is_empty();
-        let outside = if refuses_external { &self.backends(key, port, false) } else { outside };
-        let has_affinity = fronts.affinity_seconds.is_some();
-        let pick = |backends: &[Backend]| Pick { count: backends.len(), has_affinity };
-        let affinity = |entry: Entry, backends: &[Backend]| {
-            let timeout_seconds = fronts.affinity_seconds?;
-            let service = (*fronts.cluster.first()?, port.protocol, port.port);
-            Some((entry, Affinity { service, timeout_seconds, backends: backends.to_vec() }))
+        // `externalTrafficPolicy: Local` does not apply to clients inside the cluster.
+        let anywhere = if fronts.local_outside { self.backends(key, port, false) } else { outside.to_vec() };
+        let inside = if fronts.local_inside { self.backends(key, port, true) } else { anywhere.clone() };
+        let is_dead = anywhere.is_empty();
+        let pick = |affinities: &mut BTreeMap<Entry, Affinity>, entry: Entry, backends: &[Backend]| {
+            let timeout = fronts.affinity_seconds.filter(|_| !backends.is_empty());
+            if let Some((timeout_seconds, address)) = timeout.zip(fronts.cluster.first()) {
+                let service = (*address, port.protocol, port.port);
+                affinities.insert(entry, Affinity { service, timeout_seconds, backends: backends.to_vec() });
+            }
+            Pick { count: backends.len(), has_affinity: timeout.is_some() }
         };
-        desired.hairpin.extend(inside.iter().chain(outside).map(|(address, _)| *address));
+        desired.hairpin.extend(inside.iter().chain(outside).chain(&anywhere).map(|(address, _)| *address));
         let front = |address: &IpAddr| (*address, port.protocol, port.port);
-        let all = fronts.cluster.iter().map(|address| (front(address), inside.as_slice()));
-        for (front, backends) in all.chain(outer.iter().map(|(address, _)| (front(address), outside))) {
-            if !backends.is_empty() {
-                desired.services.insert(front, pick(backends));
-                desired.affinity.extend(affinity(Entry::Address(front), backends));
-                desired.endpoints.extend(backends.iter().enumerate().map(|(at, back)| ((front, at), *back)));
+        let all = fronts.cluster.iter().map(|address| (front(address), &inside));
+        for (front, backends) in all.chain(outer.iter().map(|(address, _)| (front(address), &anywhere))) {
+            if !is_dead {
+                desired.services.insert(front, pick(&mut desired.affinity, Entry::Address(front), backends));
+                desired.endpoints.extend(numbered(front, 0, backends));
             }
         }
         for (address, is_external) in outer {
             let front = front(address);
-            if refuses_external {
-                desired.internal_only.insert(front);
+            if is_dead {
+                // A node refuses connections to its own address.
+                desired.dead_services.extend((!self.nodes.contains(address)).then_some(front));
             } else if fronts.local_outside {
-                desired.keep_source_of.insert(front);
+                let pick = pick(&mut desired.affinity, Entry::LocalAddress(front), outside);
+                desired.local_services.insert(front, pick);
+                desired.endpoints.extend(numbered(front, LOCAL_INDEX, outside));
             }
             if desired.pool_addresses.contains(address) {
                 desired.pool_ports.insert(front);
@@ -579,6 +589,11 @@ impl Planner {
             if let Some(sources) = fronts.sources.as_ref().filter(|_| !is_external) {
                 desired.guarded.insert(front);
                 desired.sources.extend(sources.iter().map(|range| (front, *range)));
+                // If this node has the address, its own connections use it as their source.
+                let is_allowed = |address: &IpAddr| sources.iter().any(|range| range.contains(address));
+                if !is_allowed(address) && self.nodes.intersection(&self.machine.addresses).any(is_allowed) {
+                    desired.sources.insert((front, IpNet::from(*address)));
+                }
             }
         }
         if port.protocol == Protocol::Udp {
@@ -588,17 +603,28 @@ impl Planner {
         }
         let Some(node_port) = port.node_port else { return };
         let front = (port.protocol, node_port);
-        if refuses_external || outside.is_empty() {
+        if is_dead {
             desired.dead_node_ports.insert(front);
-        } else if fronts.local_outside {
-            desired.keep_source.insert(front);
+            return;
         }
-        if !outside.is_empty() {
-            desired.node_ports.insert(front, pick(outside));
-            desired.affinity.extend(affinity(Entry::NodePort(front), outside));
-            desired.node_endpoints.extend(outside.iter().enumerate().map(|(at, back)| ((front, at), *back)));
+        desired.node_ports.insert(front, pick(&mut desired.affinity, Entry::NodePort(front), &anywhere));
+        desired.node_endpoints.extend(numbered(front, 0, &anywhere));
+        if fronts.local_outside {
+            let pick = pick(&mut desired.affinity, Entry::LocalNodePort(front), outside);
+            desired.local_node_ports.insert(front, pick);
+            desired.node_endpoints.extend(numbered(front, LOCAL_INDEX, outside));
+            desired.keep_source.extend((!outside.is_empty()).then_some(front));
         }
     }
+}
+
+/// Returns a frontend's elements of an endpoint map, with indexes from `first`.
+fn numbered<F: Copy>(
+    front: F,
+    first: usize,
+    backends: &[Backend],
+) -> impl Iterator<Item = ((F, usize), Backend)> {
+    (first..).zip(backends).map(move |(at, back)| ((front, at), *back))
 }
 
 /// Replaces the value and returns whether it changed.

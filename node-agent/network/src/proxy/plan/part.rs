@@ -92,8 +92,9 @@ impl Plan {
             keep_source,
             dead_node_ports,
             hairpin,
-            keep_source_of,
-            internal_only,
+            local_services,
+            local_node_ports,
+            dead_services,
             guarded,
             sources,
             pool_addresses,
@@ -106,14 +107,15 @@ impl Plan {
         replace_entries(endpoints, &before.endpoints, &after.endpoints);
         replace_entries(node_ports, &before.node_ports, &after.node_ports);
         replace_entries(node_endpoints, &before.node_endpoints, &after.node_endpoints);
+        replace_entries(local_services, &before.local_services, &after.local_services);
+        replace_entries(local_node_ports, &before.local_node_ports, &after.local_node_ports);
         replace_entries(affinity, &before.affinity, &after.affinity);
         replace_entries(&mut udp.services, &before.udp.services, &after.udp.services);
         replace_entries(&mut udp.node_ports, &before.udp.node_ports, &after.udp.node_ports);
         replace_members(keep_source, &before.keep_source, &after.keep_source);
         replace_members(dead_node_ports, &before.dead_node_ports, &after.dead_node_ports);
         replace_members(hairpin, &before.hairpin, &after.hairpin);
-        replace_members(keep_source_of, &before.keep_source_of, &after.keep_source_of);
-        replace_members(internal_only, &before.internal_only, &after.internal_only);
+        replace_members(dead_services, &before.dead_services, &after.dead_services);
         replace_members(guarded, &before.guarded, &after.guarded);
         replace_members(sources, &before.sources, &after.sources);
         replace_members(pool_addresses, &before.pool_addresses, &after.pool_addresses);
@@ -140,10 +142,12 @@ impl Plan {
     fn fits(&self, Part { before, after }: &Part) -> bool {
         let [all, before, after] = [self, before, after].map(|plan| &plan.desired);
         let mut fronts = before.endpoints.keys().chain(after.endpoints.keys());
+        let mut services = before.services.keys().chain(after.services.keys());
         let mut node_fronts = before.node_endpoints.keys().chain(after.node_endpoints.keys());
         let mut node_ports =
             [before, after].into_iter().flat_map(|one| one.node_ports.keys().chain(&one.dead_node_ports));
         fronts.all(|key| all.endpoints.get(key) == before.endpoints.get(key))
+            && services.all(|key| all.services.get(key) == before.services.get(key))
             && node_fronts.all(|key| all.node_endpoints.get(key) == before.node_endpoints.get(key))
             && node_ports.all(|port| {
                 all.node_ports.get(port) == before.node_ports.get(port)

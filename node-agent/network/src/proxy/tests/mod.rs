@@ -170,19 +170,49 @@ fn a_slice_that_gets_the_headless_label_gets_no_more_traffic() {
 }
 
 #[test]
-fn node_ports_without_endpoints_are_refused_and_policies_keep_traffic_local() {
-    let mut planner = Planner::new(options());
-    let node_port = json!({"ports": [{"port": 80, "nodePort": 30080}], "externalTrafficPolicy": "Local"});
-    web(&mut planner, node_port);
-    put_slice(&mut planner, "web", 80, json!([endpoint("10.244.2.2", "n2")]));
-    let desired = planner.desired();
-    assert_eq!((desired.services.len(), desired.node_ports.len(), desired.dead_node_ports.len()), (1, 1, 1));
-    put_slice(&mut planner, "web", 80, json!([endpoint("10.244.2.2", "n2"), endpoint("10.244.1.2", "n1")]));
-    let desired = planner.desired();
-    assert_eq!(
-        (desired.endpoints.len(), desired.node_endpoints.len(), desired.dead_node_ports.len()),
-        (2, 1, 0)
-    );
+fn the_external_policy_local_applies_only_to_external_clients() {
+    let ports = json!([{"port": 80, "nodePort": 30080}]);
+    let mut planner =
+        with_web(json!({"ports": ports, "externalIPs": ["203.0.113.1"], "externalTrafficPolicy": "Local"}));
+    let (local, remote) = (endpoint("10.244.1.2", "n1"), endpoint("10.244.2.2", "n2"));
+    let (front, node_front) =
+        (([203, 0, 113, 1].into(), plan::Protocol::Tcp, 80), (plan::Protocol::Tcp, 30080));
+    // Each case has the endpoint counts for internal and for external clients. Without any, they are refused.
+    for (endpoints, expect) in [
+        (json!([]), [None, None]),
+        (json!([remote]), [Some(1), Some(0)]),
+        (json!([remote, local]), [Some(2), Some(1)]),
+    ] {
+        put_slice(&mut planner, "web", 80, endpoints);
+        let desired = planner.desired();
+        let count = |pick: Option<&plan::Pick>| pick.map(|pick| pick.count);
+        assert_eq!([&desired.services, &desired.local_services].map(|map| count(map.get(&front))), expect);
+        let node_ports = [&desired.node_ports, &desired.local_node_ports];
+        assert_eq!(node_ports.map(|map| count(map.get(&node_front))), expect);
+        assert_eq!(desired.dead_services.contains(&front), expect[0].is_none());
+        assert_eq!(desired.dead_node_ports.contains(&node_front), expect[0].is_none());
+    }
+    let text = nft::whole(&options(), &planner.desired());
+    for expect in [
+        "tcp . 30080 : goto local-node-pick-1",
+        "tcp . 30080 . 8192 : 10.244.1.2 . 80",
+        "masquerade fully-random",
+    ] {
+        assert!(text.contains(expect), "{expect}");
+    }
+}
+
+#[test]
+fn a_node_within_the_source_ranges_may_use_the_load_balancer_address_as_its_source() {
+    for (range, expect) in [("192.0.2.1/32", "192.0.2.1/32 203.0.113.2/32"), ("192.0.2.2/32", "192.0.2.2/32")]
+    {
+        let mut planner = on_a_node(None);
+        let service = json!({"spec": {"clusterIP": "10.96.0.5", "ports": [{"port": 80}], "loadBalancerSourceRanges": [range]},
+            "status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.2"}]}}});
+        planner.put_service(&key("web"), Some(&serde_json::from_value(service).unwrap()));
+        let sources: Vec<_> = planner.desired().sources.iter().map(|(_, range)| range.to_string()).collect();
+        assert_eq!(sources.join(" "), expect);
+    }
 }
 
 #[tokio::test]
@@ -198,10 +228,10 @@ async fn external_addresses_have_separate_rules() {
     put_slice(&mut planner, "web", 8080, json!([endpoint("10.244.1.2", "n1"), endpoint("10.244.2.2", "n2")]));
     let desired = planner.desired();
     let counts: Vec<_> =
-        desired.services.iter().map(|((ip, ..), pick)| (ip.to_string(), pick.count)).collect();
-    let expect = [("10.96.0.5", 2), ("203.0.113.1", 1), ("203.0.113.2", 1)];
+        desired.local_services.iter().map(|((ip, ..), pick)| (ip.to_string(), pick.count)).collect();
+    let expect = [("203.0.113.1", 1), ("203.0.113.2", 1)];
     assert_eq!(counts, expect.map(|(ip, count)| (ip.to_owned(), count)), "others get the pods of this node");
-    assert_eq!((desired.keep_source_of.len(), desired.guarded.len()), (2, 1));
+    assert_eq!((desired.services.len(), desired.guarded.len()), (3, 1));
     let sources: Vec<_> = desired.sources.iter().map(|(_, range)| range.to_string()).collect();
     assert_eq!(sources, ["192.0.2.0/24", "198.51.100.7/32"]);
 
@@ -240,6 +270,7 @@ fn incremental_planning_matches_full_planning() {
                 "type": "NodePort",
                 "ports": [{"port": 81, "protocol": protocol, "nodePort": 30_000 + number}],
                 "externalIPs": (random(3) == 0).then_some(["198.51.100.1"]),
+                "externalTrafficPolicy": (number < 4).then_some("Local"),
                 "sessionAffinity": (random(4) == 0).then_some("ClientIP"),
             });
             let service = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
@@ -390,7 +421,7 @@ fn the_internal_policy_local_falls_back_to_no_other_node() {
     let mut planner = with_web(json!({"internalTrafficPolicy": "Local"}));
     let remote = endpoint("10.244.2.2", "n2");
     put_slice(&mut planner, "web", 80, json!([remote]));
-    assert!(planner.desired().services.is_empty());
+    assert!(nft::whole(&options(), &planner.desired()).contains("10.96.0.5 . tcp . 80 : drop"));
     let ending = json!({"addresses": ["10.244.1.2"], "nodeName": "n1",
         "conditions": {"ready": false, "serving": true, "terminating": true}});
     put_slice(&mut planner, "web", 80, json!([remote, ending]));
