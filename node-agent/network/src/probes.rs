@@ -18,7 +18,7 @@ pub(crate) struct HealthResponse {
     pub(crate) status: &'static str,
     /// Complete header lines, each ending in CRLF.
     headers: String,
-    body: String,
+    pub(crate) body: String,
 }
 
 impl HealthResponse {

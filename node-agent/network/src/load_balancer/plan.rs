@@ -13,7 +13,7 @@ use k8s_openapi::api::{
 };
 use sha2::{Digest, Sha256};
 
-use crate::proxy::plan::service::announced;
+use crate::proxy::plan::service::{announced, has_other_proxy};
 
 /// The upstream label that excludes a node from announcing addresses.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -61,6 +61,7 @@ impl Plan {
             let pods = ready_pods(refs::name(&**service), &slices);
             if let Some(port) =
                 spec.health_check_node_port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0)
+                && !has_other_proxy(service)
             {
                 plan.health_checks
                     .insert(port, (ObjectKey::of(&service.metadata), pods.get(own).map_or(0, BTreeSet::len)));
@@ -131,6 +132,19 @@ mod tests {
 
     use super::*;
     use crate::proxy::plan::service::ANNOUNCED;
+
+    #[test]
+    fn the_health_check_port_of_another_proxy_is_left_free() {
+        for (label, expect) in [("app", 1), ("service.kubernetes.io/service-proxy-name", 0)] {
+            let service =
+                read(json!({"metadata": {"labels": {label: "x"}}, "spec": {"healthCheckNodePort": 30000}}));
+            assert_eq!(
+                Plan::new("n", &[service], &|_| Vec::new(), &[]).health_checks.len(),
+                expect,
+                "{label}"
+            );
+        }
+    }
 
     fn read<T: serde::de::DeserializeOwned>(value: Value) -> Arc<T> {
         Arc::new(serde_json::from_value(value).unwrap())

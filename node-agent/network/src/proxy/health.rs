@@ -35,7 +35,8 @@ pub struct Health(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    updated: Option<Time>,
+    /// When the rules of each IP family were last synced.
+    updated: BTreeMap<Family, Time>,
     /// When the pending rule sync of each IP family started.
     behind: BTreeMap<Family, Instant>,
     /// When the oldest unapplied endpoint change of each IP family was received.
@@ -98,7 +99,7 @@ impl Health {
             state.metrics.programmed(family, since.elapsed());
         }
         state.outages.end(rules_of(family));
-        state.updated = Some(clock::time());
+        state.updated.insert(family, clock::time());
     }
 
     pub(crate) fn is_healthy(&self) -> bool {
@@ -108,9 +109,15 @@ impl Health {
     }
 
     fn respond(&self, path: &str, node: Option<&Node>) -> HealthResponse {
-        let (is_healthy, updated) = (self.is_healthy(), self.0.lock().updated.clone());
-        let mut reasons =
-            json!({"lastUpdated": updated, "currentTime": clock::time(), "healthy": is_healthy});
+        let (is_healthy, now, state) = (self.is_healthy(), clock::time(), self.0.lock());
+        // Monitors expect a recent time from a healthy proxy, even if no Service has changed.
+        let updated = if is_healthy { Some(&now) } else { state.updated.values().max_by_key(|time| time.0) };
+        let mut reasons = json!({"lastUpdated": updated, "currentTime": now, "healthy": is_healthy});
+        for (family, updated) in &state.updated {
+            let is_current =
+                state.behind.get(family).is_none_or(|since| since.elapsed() < limits::RULES_BEHIND_MAX);
+            reasons["status"][family.name()] = json!({"lastUpdated": updated, "healthy": is_current});
+        }
         match path {
             "/livez" => HealthResponse::verdict(is_healthy, &reasons),
             "/healthz" => {
@@ -175,6 +182,19 @@ mod tests {
         ] {
             assert!(text.lines().any(|known| known == line), "{line}\n{text}");
         }
+    }
+
+    #[test]
+    fn a_healthy_proxy_reports_the_current_time_and_each_family() {
+        let health = Health::default();
+        health
+            .0
+            .lock()
+            .updated
+            .insert(Family::V4, serde_json::from_value(json!("2020-01-01T00:00:00Z")).unwrap());
+        let body: serde_json::Value = serde_json::from_str(&health.respond("/livez", None).body).unwrap();
+        assert_eq!(body["lastUpdated"], body["currentTime"]);
+        assert_eq!(body["status"], json!({"IPv4": {"lastUpdated": "2020-01-01T00:00:00Z", "healthy": true}}));
     }
 
     #[test]

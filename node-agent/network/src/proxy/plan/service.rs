@@ -63,10 +63,7 @@ pub(super) fn address_of(text: &str, family: Family) -> Option<IpAddr> {
 /// by another proxy.
 pub(super) fn fronts(service: &Service, family: Family) -> Option<Frontends> {
     let spec = service.spec.as_ref()?;
-    let labels = service.metadata.labels.as_ref();
-    let has_other_proxy =
-        labels.is_some_and(|all| all.contains_key("service.kubernetes.io/service-proxy-name"));
-    if has_other_proxy || spec.type_.as_deref() == Some("ExternalName") {
+    if has_other_proxy(service) || spec.type_.as_deref() == Some("ExternalName") {
         return None;
     }
     let cluster: Vec<IpAddr> = match &spec.cluster_ips {
@@ -109,6 +106,15 @@ pub(super) fn fronts(service: &Service, family: Family) -> Option<Frontends> {
         local_outside: is(&spec.external_traffic_policy),
         local_inside: is(&spec.internal_traffic_policy),
     })
+}
+
+/// Whether another service proxy implements the Service.
+pub(crate) fn has_other_proxy(service: &Service) -> bool {
+    service
+        .metadata
+        .labels
+        .as_ref()
+        .is_some_and(|all| all.contains_key("service.kubernetes.io/service-proxy-name"))
 }
 
 /// Returns the Service's addresses that were allocated from a pool.
