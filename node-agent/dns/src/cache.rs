@@ -7,7 +7,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use hickory_server::proto::{
     op::{Message, ResponseCode},
-    rr::{RData, Record},
+    rr::{RData, Record, RecordType},
 };
 use parking_lot::Mutex;
 use tokio::{sync::OnceCell, time::Instant};
@@ -91,7 +91,13 @@ impl Response {
 /// Returns how long a response may be cached. The SOA record limits this for negative responses (RFC 2308).
 fn lifetime_s(bytes: &[u8]) -> Option<u32> {
     let message = Message::from_vec(bytes).ok()?;
-    let is_answer = matches!(message.response_code, ResponseCode::NoError | ResponseCode::NXDomain);
+    let kind =
+        message.queries.first().map(|query| query.query_type()).filter(|kind| *kind != RecordType::ANY);
+    // Without either, the response is incomplete, such as a CNAME whose target the server failed to resolve.
+    let has_data = message.answers.iter().any(|record| kind.is_none_or(|kind| record.record_type() == kind));
+    let has_soa = message.authorities.iter().any(|record| record.record_type() == RecordType::SOA);
+    let is_answer = matches!(message.response_code, ResponseCode::NoError | ResponseCode::NXDomain)
+        && (has_data || has_soa);
     let ttl = |record: &Record| match &record.data {
         RData::SOA(soa) => record.ttl.min(soa.minimum),
         _ => record.ttl,
@@ -104,7 +110,10 @@ fn lifetime_s(bytes: &[u8]) -> Option<u32> {
 mod tests {
     use std::{net::IpAddr, time::Duration};
 
-    use hickory_server::proto::rr::Name;
+    use hickory_server::proto::{
+        op::Query,
+        rr::{Name, rdata::CNAME},
+    };
     use tokio::{task::yield_now, time::advance};
 
     use super::*;
@@ -125,6 +134,16 @@ mod tests {
             assert_eq!(ttl(cache.get(b"a")), expect);
         }
         assert_eq!(ttl(cache.fetch(b"a", response(7, 1)).await), Some(7));
+    }
+
+    #[test]
+    fn an_incomplete_alias_is_not_cached() {
+        for (kind, expect) in [(RecordType::A, None), (RecordType::CNAME, Some(20))] {
+            let mut message = Message::query();
+            message.add_query(Query::query(Name::root(), kind));
+            message.add_answer(Record::from_rdata(Name::root(), 20, RData::CNAME(CNAME(Name::root()))));
+            assert_eq!(lifetime_s(&message.to_vec().unwrap()), expect, "{kind}");
+        }
     }
 
     #[tokio::test]

@@ -6,22 +6,20 @@
 use std::{
     fs::File,
     io::Read,
-    net::{IpAddr, SocketAddr},
+    net::{SocketAddr, SocketAddrV6},
     path::Path,
 };
 
 use fair_share::{Budget, Tenant};
-use hickory_server::{
-    proto::{
-        op::{Message, MessageType, OpCode, ResponseCode},
-        rr::Name,
-    },
-    resolver::system_conf::parse_resolv_conf,
+use hickory_server::proto::{
+    op::{Message, MessageType, OpCode, ResponseCode},
+    rr::Name,
 };
 
 use crate::{
     cache::Cache,
     config::Config,
+    handler::Client,
     limits::{FORWARDS_MAX, RESOLV_CONF_BYTES_MAX},
     reply::{self, Reply},
     upstream::Upstream,
@@ -42,11 +40,34 @@ impl Host {
     pub fn read(resolv_conf: &Path) -> Option<Self> {
         let mut text = Vec::new();
         File::open(resolv_conf).ok()?.take(RESOLV_CONF_BYTES_MAX).read_to_end(&mut text).ok()?;
-        let (config, _) = parse_resolv_conf(String::from_utf8_lossy(&text).as_bytes()).ok()?;
-        let servers: Vec<_> =
-            config.name_servers().iter().map(|server| SocketAddr::new(server.ip, 53)).collect();
-        (!servers.is_empty()).then(|| Self { servers, search: config.search().to_vec() })
+        Some(Self::parse(&String::from_utf8_lossy(&text))).filter(|host| !host.servers.is_empty())
     }
+
+    /// Skips unknown and invalid entries, as libc does, so that they cannot break all external lookups.
+    fn parse(text: &str) -> Self {
+        let mut host = Self::default();
+        for line in text.lines() {
+            let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
+            match words.next() {
+                Some("nameserver") => host.servers.extend(words.next().and_then(name_server)),
+                Some("search") => {
+                    let domains = words.filter(|word| *word != ".");
+                    host.search = domains.filter_map(|word| Name::from_str_relaxed(word).ok()).collect();
+                }
+                _ => {}
+            }
+        }
+        host
+    }
+}
+
+/// Parses the address of a name server. A link-local one names its interface, as in `fe80::1%eth0`.
+fn name_server(text: &str) -> Option<SocketAddr> {
+    let Some((ip, zone)) = text.split_once('%') else { return Some(SocketAddr::new(text.parse().ok()?, 53)) };
+    let by_name =
+        || std::fs::read_to_string(format!("/sys/class/net/{zone}/ifindex")).ok()?.trim().parse().ok();
+    let index: u32 = zone.parse().ok().or_else(by_name)?;
+    Some(SocketAddrV6::new(ip.parse().ok()?, 53, 0, index).into())
 }
 
 /// Forwards queries to other name servers.
@@ -80,11 +101,11 @@ impl Forwarder {
     }
 
     /// Queries the servers responsible for `name`, with the type, class and flags of `request`.
-    pub async fn lookup(&self, client: IpAddr, name: &Name, request: &Message) -> Reply {
+    pub async fn lookup(&self, client: Client, name: &Name, request: &Message) -> Reply {
         self.relay(client, name, request).await.unwrap_or_else(|| Reply::empty(ResponseCode::ServFail))
     }
 
-    async fn relay(&self, client: IpAddr, name: &Name, request: &Message) -> Option<Reply> {
+    async fn relay(&self, client: Client, name: &Name, request: &Message) -> Option<Reply> {
         let (_, upstream) = self.domains.iter().find(|(domain, _)| domain.zone_of(name))?;
         // Copy only these fields, so that a client cannot influence the response that others get.
         let mut query = Message::new(0, MessageType::Query, OpCode::Query);
@@ -98,9 +119,28 @@ impl Forwarder {
         if let Some(cached) = self.cache.get(&key) {
             return Some(Reply::relayed(cached));
         }
-        let Some(_permit) = self.in_flight.try_acquire(&Tenant::Address(client)) else {
+        let Some(_permit) = self.in_flight.try_acquire(&Tenant::Address(client.ip)) else {
             return Some(Reply::empty(ResponseCode::Refused));
         };
-        self.cache.fetch(&key, Box::pin(upstream.exchange(&query))).await.map(Reply::relayed)
+        self.cache
+            .fetch(&key, Box::pin(upstream.exchange(&query, client.transport)))
+            .await
+            .map(Reply::relayed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resolv_conf_is_parsed_leniently() {
+        let host = Host::parse(
+            "options new-option\nnameserver invalid\nnameserver 192.0.2.1 192.0.2.2 # first\n\
+             nameserver fe80::1%2\nsearch old\nsearch lan .\nunknown\n",
+        );
+        let servers: Vec<_> = host.servers.iter().map(ToString::to_string).collect();
+        assert_eq!(servers, ["192.0.2.1:53", "[fe80::1%2]:53"]);
+        assert_eq!(host.search, [Name::from_ascii("lan").unwrap()]);
     }
 }

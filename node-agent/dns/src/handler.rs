@@ -1,13 +1,6 @@
 //! Resolves a query from the cluster zone, through the client's search path, or by forwarding.
 
-use std::{
-    net::IpAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Instant,
-};
+use std::{net::IpAddr, sync::Arc, time::Instant};
 
 use hickory_server::proto::{
     op::{Header, Message, MessageType, OpCode, ResponseCode},
@@ -42,10 +35,15 @@ pub enum Transport {
     Tcp,
 }
 
+/// The origin of a query.
+#[derive(Clone, Copy)]
+pub struct Client {
+    pub ip: IpAddr,
+    pub transport: Transport,
+}
+
 /// Handles DNS queries.
 pub struct Handler {
-    /// Round-robin counter for responses with multiple addresses.
-    pub rotation: AtomicUsize,
     pub zone: Zone,
     pub table: watch::Sender<Table>,
     pub configured: watch::Sender<Arc<Configured>>,
@@ -81,7 +79,9 @@ impl Handler {
             }
             [query] => {
                 let (begin, kind) = (Instant::now(), query.query_type());
-                let reply = self.reply(client, &query.name().to_lowercase(), kind, &request).await;
+                let name = query.name().to_lowercase();
+                let mut reply = self.reply(Client { ip: client, transport }, &name, kind, &request).await;
+                reply.shuffle();
                 self.metrics.record_request(kind, protocol, client);
                 self.metrics.record_response(reply.code, reply.authoritative, begin.elapsed());
                 debug!(%client, name = %query.name(), %kind, code = %reply.code, "answered");
@@ -95,13 +95,13 @@ impl Handler {
         Some(answer)
     }
 
-    async fn reply(&self, client: IpAddr, name: &Name, kind: RecordType, request: &Message) -> Reply {
+    async fn reply(&self, client: Client, name: &Name, kind: RecordType, request: &Message) -> Reply {
         let configured = Arc::clone(&self.configured.borrow());
         let reply = self.resolve(&configured.forwarder, client, name, kind, request).await;
         if !configured.config.autopath || reply.code != ResponseCode::NXDomain {
             return reply;
         }
-        let next_names = self.table.borrow().namespace_of(client).and_then(|namespace| {
+        let next_names = self.table.borrow().namespace_of(client.ip).and_then(|namespace| {
             autopath::next_names(name, namespace, &self.zone.domain, &configured.host.search)
         });
         for next in next_names.unwrap_or_default() {
@@ -128,7 +128,7 @@ impl Handler {
     async fn resolve(
         &self,
         forwarder: &Forwarder,
-        client: IpAddr,
+        client: Client,
         name: &Name,
         kind: RecordType,
         request: &Message,
@@ -170,31 +170,32 @@ impl Handler {
     async fn reply_from_zone(
         &self,
         forwarder: &Forwarder,
-        client: IpAddr,
+        client: Client,
         zone: &Zone,
         answer: Answer,
         kind: RecordType,
         request: &Message,
     ) -> Reply {
         let (mut answers, mut alias) = (answer.answers, answer.resolve);
-        if alias.is_some() {
-            // The CNAMEs alone are a valid answer; the client may be able to resolve the target itself.
-            while let Some(target) = alias.take()
-                && answers.len() <= ALIASES_MAX
-                && answers.iter().all(|record| record.name != target)
-            {
-                answers.extend(match self.look_up(forwarder, &target, kind) {
-                    Some(inside) => {
-                        alias = inside.resolve;
-                        inside.answers
-                    }
-                    None => forwarder.lookup(client, &target, request).await.answers,
-                });
-            }
-        } else if kind.is_ip_addr() && answers.len() > 1 {
-            // Rotate the addresses, because many clients use only the first.
-            let first = self.rotation.fetch_add(1, Ordering::Relaxed) % answers.len();
-            answers.rotate_left(first);
+        let mut is_dead_end = alias.is_some();
+        while let Some(target) = alias.take()
+            && answers.len() <= ALIASES_MAX
+            && answers.iter().all(|record| record.name != target)
+        {
+            answers.extend(match self.look_up(forwarder, &target, kind) {
+                Some(inside) => {
+                    alias = inside.resolve;
+                    inside.answers
+                }
+                None => {
+                    // The CNAMEs alone are a valid answer; the client may resolve the target itself.
+                    is_dead_end = false;
+                    forwarder.lookup(client, &target, request).await.answers
+                }
+            });
+        }
+        if is_dead_end && answers.iter().all(|record| record.record_type() != kind) {
+            answers.clear();
         }
         let code = if answer.exists { ResponseCode::NoError } else { ResponseCode::NXDomain };
         let authorities = if answers.is_empty() { vec![zone.soa()] } else { Vec::new() };

@@ -32,7 +32,7 @@ pub const UDP_BYTES_MAX: u16 = 4096;
 pub const EDNS_BYTES: u16 = 1232;
 
 /// Maximum length of a chain of ExternalName Services, as in CoreDNS.
-pub const ALIASES_MAX: usize = 8;
+pub const ALIASES_MAX: usize = 11;
 
 /// Maximum number of SRV records generated per query. This is more than fit in any response. Without a limit,
 /// one record per endpoint and port could amount to hundreds of thousands.
@@ -53,8 +53,8 @@ pub const METRICS_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum size of the server's metrics, which normally take a few kilobytes.
 pub const METRICS_BYTES_MAX: u32 = 1 << 20;
 
-/// TTL of cluster records, in seconds. Matches the CoreDNS default, which is short because endpoints change
-/// often.
+/// TTL of cluster records, in seconds. Matches the CoreDNS default. kubeadm sets 30, but with a server on
+/// every node, queries are cheap.
 pub const TTL_S: u32 = 5;
 
 /// Maximum cached responses. Similar to CoreDNS.

@@ -2,7 +2,7 @@
 
 use hickory_server::proto::{
     op::{Edns, Header, Message, Metadata, ResponseCode},
-    rr::Record,
+    rr::{Record, RecordType},
     serialize::binary::{BinDecodable, BinEncodable, BinEncoder},
 };
 
@@ -40,6 +40,16 @@ impl Reply {
             authorities,
             additionals,
             ..Self::empty(metadata.response_code)
+        }
+    }
+
+    /// Shuffles addresses and mail servers, because many clients use only the first.
+    pub fn shuffle(&mut self) {
+        for records in self.answers.chunk_by_mut(|a, b| a.record_type() == b.record_type()) {
+            if matches!(records[0].record_type(), RecordType::A | RecordType::AAAA | RecordType::MX) {
+                // A new query has a random ID.
+                records.sort_by_cached_key(|_| Message::query().id);
+            }
         }
     }
 

@@ -1,12 +1,7 @@
 //! The DNS server. It has no API connection: it serves the data received from the agent, even after the agent
 //! exits.
 
-use std::{
-    io,
-    net::SocketAddr,
-    path::PathBuf,
-    sync::{Arc, atomic::AtomicUsize},
-};
+use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use async_recursion::async_recursion as boxed;
 use hickory_server::proto::rr::Name;
@@ -66,7 +61,6 @@ impl Server {
         let (zone, host) = (Zone { domain: domain.to_lowercase() }, Host::read(&options.resolv_conf));
         let configured = configured(&options, Config::default(), host.unwrap_or_default());
         let handler = Handler {
-            rotation: AtomicUsize::new(0),
             zone,
             table: watch::Sender::new(Table::default()),
             configured: watch::Sender::new(configured),

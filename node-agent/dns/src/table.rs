@@ -229,7 +229,9 @@ impl Source for Table {
                 Entry::Service { import: Some(import), .. } => return vec![imported_name(import)],
                 Entry::Service { import: None, .. } => return vec![relative_name(key)],
                 Entry::Slice { service, endpoints, cluster, .. } => {
-                    for (_, hostname, _) in endpoints.iter().filter(|(of, ..)| *of == ip) {
+                    for (_, hostname, _) in
+                        endpoints.iter().filter(|(of, _, is_ready)| *of == ip && *is_ready)
+                    {
                         let label = hostname.clone().unwrap_or_else(|| address_label(ip));
                         match (self.entries.get(service.as_str()), cluster) {
                             (
@@ -273,6 +275,7 @@ mod tests {
         table.apply(first).unwrap();
         assert_eq!(table.endpoints("ns", "db").len(), 1);
         assert_eq!(table.names_of(ip), ["db-0.db.ns.svc"]);
+        assert!(table.names_of([10, 0, 0, 2].into()).is_empty(), "an unready endpoint has no name");
         table.apply(br#"["slice/ns/a", ["web", [], [["10.0.0.1", null, true]], null]]"#).unwrap();
         assert!(table.endpoints("ns", "db").is_empty());
         assert_eq!(table.names_of(ip), ["10-0-0-1.web.ns.svc"]);

@@ -17,7 +17,10 @@ use tokio::{
     time::timeout,
 };
 
-use crate::limits::{FORWARD_RETRY, FORWARD_TIMEOUT, UDP_BYTES_MAX};
+use crate::{
+    handler::Transport,
+    limits::{FORWARD_RETRY, FORWARD_TIMEOUT, UDP_BYTES_MAX},
+};
 
 /// The name servers of one domain.
 pub struct Upstream {
@@ -33,13 +36,13 @@ impl Upstream {
 
     /// Returns the first answer, or else the last error response. Queries the next server when one fails or
     /// is slow, but still accepts the slow server's answer.
-    pub async fn exchange(&self, query: &Message) -> Option<Vec<u8>> {
+    pub async fn exchange(&self, query: &Message, transport: Transport) -> Option<Vec<u8>> {
         let (mut attempts, mut last) = (JoinSet::new(), None);
         let mut has_failed = vec![false; self.servers.len()];
         let mut order = (0..self.servers.len()).cycle().skip(self.preferred.load(Ordering::Relaxed));
         let asking = async {
             while let Some(at) = order.by_ref().take(has_failed.len()).find(|at| !has_failed[*at]) {
-                let attempt = attempt(self.servers[at], query.clone());
+                let attempt = attempt(self.servers[at], query.clone(), transport);
                 attempts.spawn(async move { (at, attempt.await) });
                 let Ok(Some(Ok((at, result)))) = timeout(FORWARD_RETRY, attempts.join_next()).await else {
                     continue;
@@ -58,11 +61,22 @@ impl Upstream {
     }
 }
 
-/// Queries one server over UDP, and over TCP if the response is truncated. A random ID and source port make
+/// Queries one server with the client's transport, since a client may choose TCP because UDP is blocked. Uses
+/// the other transport if TCP fails or a UDP response is truncated. A random ID and source port make
 /// responses hard to forge (RFC 5452).
-async fn attempt(server: SocketAddr, mut query: Message) -> io::Result<(Metadata, Vec<u8>)> {
+async fn attempt(
+    server: SocketAddr,
+    mut query: Message,
+    transport: Transport,
+) -> io::Result<(Metadata, Vec<u8>)> {
     query.metadata.id = Message::query().id;
     let bytes = query.to_vec().map_err(io::Error::other)?;
+    if matches!(transport, Transport::Tcp)
+        && let Ok(Ok(response)) = timeout(FORWARD_TIMEOUT / 2, over_tcp(server, &bytes)).await
+        && let Some(header) = matching_header(&query, &response)
+    {
+        return Ok((header, response));
+    }
     let any: IpAddr =
         if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).await?;

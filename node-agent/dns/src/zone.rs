@@ -114,8 +114,9 @@ impl Zone {
     /// authoritative for the name.
     pub fn answer(&self, source: &dyn Source, name: &Name, kind: RecordType) -> Option<Answer> {
         if self.domain.zone_of(name) {
-            let labels = labels(name, usize::from(self.domain.num_labels()))?;
-            return Some(self.resolve_in_domain(source, name, kind, &labels));
+            let labels = labels(name, usize::from(self.domain.num_labels()));
+            let answer = labels.map(|labels| self.resolve_in_domain(source, name, kind, &labels));
+            return Some(answer.unwrap_or_default());
         }
         self.reverse(source, name, kind)
     }
@@ -202,6 +203,8 @@ impl Zone {
                 answer
             }
             Some(Service::Cluster { ips, .. }) => addresses(name, kind, ips),
+            // An address is not a name, so it cannot be the target of a CNAME.
+            Some(Service::External(target)) if target.parse::<IpAddr>().is_ok() => Answer::default(),
             Some(Service::External(target)) => {
                 match Name::from_utf8(format!("{}.", target.trim_end_matches('.'))) {
                     Ok(target) => Answer {
@@ -366,6 +369,7 @@ mod tests {
                 }),
                 ("default", "db" | "empty") => Some(Service::Headless),
                 ("default", "out") => Some(Service::External("example.com".into())),
+                ("default", "address") => Some(Service::External("192.0.2.1".into())),
                 _ => None,
             }
         }
@@ -460,11 +464,19 @@ mod tests {
             "web.other.svc.cluster.local.",
             "empty.default.svc.cluster.local.",
             "nope.cluster.local.",
+            "address.default.svc.cluster.local.",
             "_x._tcp.web.default.svc.cluster.local.",
             "1-2.default.pod.cluster.local.",
         ] {
             assert!(!query(name, RecordType::A).unwrap().exists, "{name}");
         }
+    }
+
+    #[test]
+    fn a_binary_label_in_the_zone_is_not_forwarded() {
+        let zone = Zone { domain: Name::from_ascii("cluster.local.").unwrap() };
+        let name = Name::from_labels([&[0xff_u8][..], b"cluster", b"local"]).unwrap();
+        assert_eq!(zone.answer(&Fixed, &name, RecordType::A), Some(Answer::default()));
     }
 
     #[test]

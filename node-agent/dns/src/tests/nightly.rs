@@ -56,8 +56,6 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("10-1-2-3.ns.pod.cluster.local. fd00--3.ns.pod.cluster.local.", "SRV"),
     // CoreDNS has this record only if it does not listen on loopback.
     ("cluster.local.", "NS"),
-    // CoreDNS has no name for an endpoint that is not ready.
-    ("4.0.244.10.in-addr.arpa.", "PTR"),
 ];
 
 #[tokio::test]

@@ -144,7 +144,11 @@ async fn flags_and_records_are_those_of_the_upstream_server() {
     let dns = forwarding_to(&[upstream]).await;
     // The second round is answered from the cache.
     for line in FORWARDED.repeat(2) {
-        let (ours, mut theirs) = (dig(dns.address, line).await, dig(upstream, line).await);
+        let (mut ours, mut theirs) = (dig(dns.address, line).await, dig(upstream, line).await);
+        if line.starts_with("many.") {
+            assert_ne!(ours.answers, theirs.answers, "addresses are shuffled");
+            ours.answers.sort_by_key(|record| record.data.ip_addr());
+        }
         theirs.metadata.id = ours.id;
         theirs.edns.iter_mut().for_each(|edns| _ = edns.set_max_payload(limits::EDNS_BYTES));
         assert_eq!(ours, theirs, "{line}");
@@ -153,6 +157,21 @@ async fn flags_and_records_are_those_of_the_upstream_server() {
         let cut = dig(dns.address, &format!("many.example.org. A{size}")).await;
         assert_eq!((cut.truncation, cut.answers.len(), cut.edns.is_none()), (true, records, size.is_empty()));
     }
+}
+
+#[tokio::test]
+async fn a_query_over_tcp_is_forwarded_over_tcp() {
+    let (_silent, tcp) = sockets().register().unwrap();
+    let upstream = crate::upstream::Upstream::new(vec![tcp.local_addr().unwrap()]);
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = tcp.accept().await {
+            let Ok(query) = read_frame(&mut stream).await else { continue };
+            _ = stream.write_all(&frame(&respond(&query))).await;
+        }
+    });
+    let query = Message::from_vec(&question("www.example.org.", RecordType::A)).unwrap();
+    let response = upstream.exchange(&query, crate::handler::Transport::Tcp).await.unwrap();
+    assert_eq!(Message::from_vec(&response).unwrap().answers.len(), 1);
 }
 
 #[tokio::test]
@@ -185,5 +204,5 @@ async fn a_chain_of_external_names_is_followed_unless_it_loops() {
         dns.client.create::<Service>(&serde_json::from_value(service).unwrap()).await.unwrap();
     }
     dns.wait_for(&a, RecordType::A, &[&b, "www.example.org.", "198.51.100.1"]).await;
-    assert_eq!(dns.lookup(&c, RecordType::A).await.1, [c]);
+    assert_eq!(dns.lookup(&c, RecordType::A).await, (ResponseCode::NoError, vec![]));
 }
