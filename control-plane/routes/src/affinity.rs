@@ -6,14 +6,17 @@ use std::net::{IpAddr, SocketAddr};
 
 use http::{HeaderMap, HeaderValue, header};
 
-use crate::backends::Backend;
+use crate::{backends::Backend, table::Path};
 
 /// A rule's session cookie settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Affinity {
     /// The cookie name.
     pub name: String,
-    /// The cookie attributes, such as `; Path=/; HttpOnly`.
+    /// The cookie's path. Defaults to that of the rule, so that the sessions of a host's Services do not
+    /// replace each other.
+    pub path: Option<String>,
+    /// The other cookie attributes, such as `; HttpOnly`.
     pub attributes: String,
     /// Whether to set `Secure` even for plain HTTP requests.
     pub is_always_secure: bool,
@@ -27,9 +30,11 @@ impl Affinity {
     }
 
     /// Returns the `Set-Cookie` value that starts a session with a pod.
-    pub fn set_cookie(&self, pod: SocketAddr, is_secure: bool) -> Option<HeaderValue> {
+    pub fn set_cookie(&self, pod: SocketAddr, is_secure: bool, rule: &Path) -> Option<HeaderValue> {
+        let literal = rule.literal().filter(|path| !path.is_empty() && !path.contains(';'));
+        let path = self.path.as_deref().or(literal).unwrap_or("/");
         let secure = if is_secure || self.is_always_secure { "; Secure" } else { "" };
-        format!("{}={:016x}{}{secure}", self.name, hash(pod), self.attributes).try_into().ok()
+        format!("{}={:016x}; Path={path}{}{secure}", self.name, hash(pod), self.attributes).try_into().ok()
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use k8s_openapi::api::{
-    core::v1::{Service, ServicePort},
+    core::v1::{Service, ServicePort, ServiceSpec},
     discovery::v1::EndpointSlice,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -231,6 +231,7 @@ impl<'a> Backends<'a> {
     pub(crate) fn find_or_follow(&mut self, service: Key, port: PortRef) -> Result<Arc<Backend>, String> {
         let spec = self.services.get(&service).copied().and_then(|found| found.spec.as_ref());
         let Some(spec) = spec.filter(|spec| spec.type_.as_deref() == Some("ExternalName")) else {
+            let port = spec.and_then(|spec| by_target_port(spec, &port)).unwrap_or(port);
             return self.find(service, port, "TCP");
         };
         self.read.insert(service.clone());
@@ -369,6 +370,21 @@ impl<'a> Backends<'a> {
         self.known.insert(id, Arc::clone(&backend));
         Ok(backend)
     }
+}
+
+/// Returns the TCP port whose target port is `wanted`, unless the Service has the port `wanted` itself.
+/// ingress-nginx accepts both, so many Ingresses name the container's port.
+fn by_target_port(spec: &ServiceSpec, wanted: &PortRef) -> Option<PortRef> {
+    let mut ports =
+        spec.ports.iter().flatten().filter(|port| port.protocol.as_deref().unwrap_or("TCP") == "TCP");
+    if ports.clone().any(|port| wanted.names(port)) {
+        return None;
+    }
+    let target = Some(match wanted {
+        PortRef::Name(name) => IntOrString::String(name.clone()),
+        PortRef::Number(number) => IntOrString::Int(*number),
+    });
+    ports.find(|port| port.target_port == target).map(|port| PortRef::Number(port.port))
 }
 
 fn service_of(slice: &EndpointSlice) -> Option<Key> {

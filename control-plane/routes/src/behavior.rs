@@ -29,12 +29,12 @@ pub struct Behavior {
     pub rewrite: Option<Rewrite>,
     /// Rewrites the host sent to the backend.
     pub rewrite_host: Option<HeaderValue>,
+    /// Request headers to set, with [variables](crate::variables) and the capture groups of the rule's regex.
+    pub request_templates: Vec<(HeaderName, String)>,
     /// Request header modifications, applied in order.
     pub request_headers: Vec<HeaderChanges>,
     /// Response header modifications, applied in order.
     pub response_headers: Vec<HeaderChanges>,
-    /// The redirect target for `/`.
-    pub root: Option<String>,
     /// A redirect for all requests.
     pub redirect: Option<Redirect>,
     /// The CORS policy.
@@ -127,6 +127,8 @@ pub enum RedirectTarget {
 pub enum Rewrite {
     /// Replaces the whole path. `$1` expands to the first capture group of the rule's regex.
     Whole(String),
+    /// Replaces the whole path with a text that has [variables](crate::variables) and capture groups.
+    Template(String),
     /// Replaces the matched prefix.
     Prefix(String),
 }

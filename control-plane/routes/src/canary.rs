@@ -4,7 +4,7 @@ use http::{HeaderMap, HeaderName};
 
 use crate::{affinity::cookie, backends::Fraction, pattern::Work, table::Text};
 
-/// Selects the requests for a canary. The order of precedence is header, cookie, weight.
+/// Selects the requests for a canary. The order of precedence is session, header, cookie, weight.
 #[derive(Clone, Debug)]
 pub struct Canary {
     /// A header whose value `always` or `never` selects or bypasses the canary.

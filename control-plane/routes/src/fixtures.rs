@@ -38,7 +38,7 @@ pub fn headers(pairs: &[(&'static str, &'static str)]) -> HeaderMap {
 /// `http` (80), `alt` (81) and `dns` (53, UDP). Each is also the derived Service of the ServiceImport
 /// `all-NAME`.
 pub fn with_backends<T>(plan: impl FnOnce(&mut Backends<'_>) -> T) -> T {
-    let ports = json!([{"name": "http", "port": 80}, {"name": "alt", "port": 81}, {"name": "dns", "port": 53, "protocol": "UDP"}]);
+    let ports = json!([{"name": "http", "port": 80}, {"name": "alt", "port": 81, "targetPort": 8081}, {"name": "dns", "port": 53, "protocol": "UDP"}]);
     let (mut services, mut slices) = (Vec::new(), Vec::new());
     for (namespace, name, ip) in
         [("ns", "a", "10.0.0.1"), ("ns", "b", "10.0.0.2"), ("other", "c", "10.0.0.3")]

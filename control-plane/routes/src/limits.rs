@@ -24,6 +24,9 @@ pub const RETRY_BACKOFF: Duration = Duration::from_millis(25);
 /// header many times.
 pub const URL_BYTES_MAX: usize = 64 * 1024;
 
+/// Checking a host against this many bytes of a certificate counts as one copy of a rule.
+pub const CERTIFICATE_CHECK_BYTES: usize = 4096;
+
 /// Maximum variables in a URL template. Each can scan the whole query or all cookies of a request.
 pub const URL_VARIABLES_MAX: usize = 32;
 

@@ -56,6 +56,23 @@ impl Path {
         Self::Exact(normalize(path).unwrap_or(path.into()).into_owned())
     }
 
+    /// Returns the text that all matching paths start with, or `None` for a regex.
+    pub fn literal(&self) -> Option<&str> {
+        match self {
+            Self::Exact(text) | Self::Prefix(text) | Self::Start(text) => Some(text),
+            Self::Pattern { .. } => None,
+        }
+    }
+
+    /// Returns the capture groups of a regex for a matching path, by number.
+    pub fn groups<'t>(&self, path: &'t str) -> Vec<&'t str> {
+        if let Self::Pattern { regex, .. } = self {
+            regex.groups(path).unwrap_or_default()
+        } else {
+            Vec::new()
+        }
+    }
+
     fn matches(&self, path: &str, work: &Work) -> bool {
         match self {
             Self::Exact(exact) => exact == path,
@@ -127,11 +144,24 @@ impl Conditions {
     }
 }
 
+/// The order of rules before their paths are compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rank {
+    /// A rule that the object lists.
+    Listed,
+    /// The default backend of an Ingress.
+    DefaultBackend,
+    /// A rule for requests that the Ingress does not describe.
+    LastResort,
+}
+
 /// A routing rule for requests, or for a host's connections.
 #[derive(Clone, Debug)]
 pub struct Rule {
     /// The Ingress or route that defines the rule.
     pub owner: Arc<Owner>,
+    /// Rules of a later rank apply only if no rule of an earlier rank matches.
+    pub rank: Rank,
     /// The path matcher.
     pub path: Path,
     /// Additional match conditions.
@@ -149,6 +179,7 @@ impl Rule {
     pub fn new(owner: &Arc<Owner>, path: Path, backends: Shares, behavior: &Arc<Behavior>) -> Self {
         Self {
             owner: Arc::clone(owner),
+            rank: Rank::Listed,
             path,
             conditions: Conditions::default(),
             backends: Arc::new(backends),
@@ -159,10 +190,7 @@ impl Rule {
 
     /// How much a copy of this rule counts toward [`limits::RULES_MAX`].
     pub(crate) fn cost(&self) -> usize {
-        let path = match &self.path {
-            Path::Exact(text) | Path::Prefix(text) | Path::Start(text) => text.len(),
-            Path::Pattern { .. } => 0,
-        };
+        let path = self.path.literal().map_or(0, str::len);
         let bytes = |text: &Text| if let Text::Exact(text) = text { text.len() } else { 0 };
         let headers = self.conditions.headers.iter().map(|(_, text)| bytes(text));
         let query = self.conditions.query.iter().map(|(name, text)| name.len() + bytes(text));
@@ -178,9 +206,8 @@ impl Rule {
         let session = self.behavior.affinity.as_ref();
         let has_session =
             |target: &Target| session.is_some_and(|of| of.pod(headers, &target.backend).is_some());
-        let is_canary = canary.is_requested(headers).unwrap_or_else(|| {
-            has_session(other) || (!main.is_some_and(has_session) && canary.weight.includes(random))
-        });
+        let is_selected = || canary.is_requested(headers).unwrap_or_else(|| canary.weight.includes(random));
+        let is_canary = !main.is_some_and(has_session) && (has_session(other) || is_selected());
         if is_canary && (!other.backend.pods.is_empty() || other.backend.name.is_some()) {
             Some(other)
         } else {
@@ -228,8 +255,9 @@ impl Table {
     /// Sorts the rules by Gateway API precedence.
     pub fn order(&mut self) {
         for rules in self.hosts.values_mut() {
-            rules.sort_by_key(|Rule { path, conditions: of, .. }| {
+            rules.sort_by_key(|Rule { rank, path, conditions: of, .. }| {
                 (
+                    *rank,
                     path.order(),
                     of.method.is_none(),
                     usize::MAX - of.headers.len(),

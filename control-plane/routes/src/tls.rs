@@ -3,11 +3,14 @@
 //! Each type has a `version` that changes with its content. It is used to detect connections that were
 //! established under outdated settings.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use rustls::{server::danger::ClientCertVerifier, sign::CertifiedKey};
 use rustls_pki_types::ServerName;
-use tls_verifier::{ClientVerifier, Roots};
+use tls_verifier::{ClientVerifier, Leaf, Roots};
 
 use crate::{
     Key, limits,
@@ -31,6 +34,27 @@ impl Identity {
         let material = material::read(lookup, &source)?;
         let key = material.certificate.clone().map_err(|why| format!("{source}: {why}"))?;
         Ok(Self { version: Arc::clone(&material.version), key })
+    }
+
+    /// How much checking one host counts toward the namespace's limit on copies of rules.
+    pub(crate) fn cost(&self) -> usize {
+        1 + self.key.cert.first().map_or(0, |leaf| leaf.len()) / limits::CERTIFICATE_CHECK_BYTES
+    }
+
+    /// Removes and returns the hosts that the certificate is valid for.
+    pub(crate) fn take_valid_hosts(
+        &self,
+        hosts: &mut BTreeSet<String>,
+    ) -> impl Iterator<Item = String> + use<> {
+        let leaf = self.key.cert.first().and_then(|der| Leaf::parse(der).ok());
+        let is_valid = |host: &String| {
+            // Only a wildcard certificate is valid for an arbitrary label.
+            let name = ServerName::try_from(host.replacen('*', "arbitrary-label", 1));
+            name.is_ok_and(|name| leaf.as_ref().is_some_and(|leaf| leaf.verify_name(&name).is_ok()))
+        };
+        let (valid, others): (BTreeSet<_>, _) = std::mem::take(hosts).into_iter().partition(is_valid);
+        *hosts = others;
+        valid.into_iter()
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
     behavior::Behavior,
     key,
     pattern::{Budget, Patterns},
-    table::Rule,
+    table::{Rank, Rule},
 };
 
 /// The annotation that enables access logging for a route.
@@ -99,6 +99,7 @@ impl Reader<'_, '_, '_> {
             match matches::read(one, self.is_grpc(), &mut self.budget) {
                 Ok((path, conditions)) => to.push(Rule {
                     owner: Arc::clone(&self.owner),
+                    rank: Rank::Listed,
                     path,
                     conditions,
                     backends: Arc::clone(&backends),

@@ -99,9 +99,9 @@ impl<'a> Annotations<'a> {
         Self { unread, has_guard, broken: Vec::new(), ignored: Vec::new() }
     }
 
-    /// Returns whether the annotation is present and unread.
-    pub fn has(&self, name: &str) -> bool {
-        self.unread.contains_key(name)
+    /// Returns the value of an unread annotation without consuming it.
+    pub fn peek(&self, name: &str) -> Option<&'a str> {
+        self.unread.get(name).map(|(_, value)| *value)
     }
 
     /// Consumes and parses an annotation. Records an error if it is invalid.

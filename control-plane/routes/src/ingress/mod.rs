@@ -13,14 +13,14 @@ mod site;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
 use api::{INGRESS_CONTROLLER, traffic_claims::Holder};
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 
-use self::site::Site;
+use self::site::{Entry, Site};
 use crate::{
     Plan,
     backends::Backends,
@@ -92,7 +92,9 @@ impl Plan {
             return;
         }
         ours.sort_by_key(|one| precedence_key(&one.metadata));
-        let read = |one| Site::read(one, backends, lookup, &mut self.patterns, &mut self.copies);
+        let regex_hosts: HashSet<_> = ours.iter().flat_map(|one| site::regex_hosts(one)).collect();
+        let read =
+            |one| Site::read(one, &regex_hosts, backends, lookup, &mut self.patterns, &mut self.copies);
         let mut sites: Vec<Site> = ours.into_iter().map(read).collect();
         drop_foreign_hosts(&mut sites, &mut self.claims);
         attach_canaries(&mut sites);
@@ -156,19 +158,20 @@ fn attach_canaries(sites: &mut [Site]) {
         return;
     }
     let mut rules = HashMap::new();
-    for Site { owner, entries, .. } in mains {
+    for Site { owner, entries, settings, .. } in mains {
         for entry in entries {
-            rules.entry((owner.key.0.clone(), entry.host.clone(), entry.path.clone())).or_insert(entry);
+            rules.entry((owner.key.0.clone(), entry.place())).or_insert((entry, &*settings));
         }
     }
     for site in canaries {
         let Some(canary) = site.settings.canary.clone().map(Arc::new) else { continue };
         for entry in std::mem::take(&mut site.entries) {
-            let main = rules.get_mut(&(site.owner.key.0.clone(), entry.host.clone(), entry.path.clone()));
-            match main.filter(|main| main.rule.canary.is_none()).zip(entry.rule.backends.pick(0)) {
+            let main = rules.get_mut(&(site.owner.key.0.clone(), entry.place()));
+            match main.filter(|(main, _)| main.rule.canary.is_none()).zip(entry.rule.backends.pick(0)) {
                 Some(_) if entry.rule.behavior.refusal.is_some() => {}
-                Some((main, target)) => {
-                    main.rule.canary = Some(Arc::new((Arc::clone(&canary), target.clone())))
+                Some(((main, settings), target)) => {
+                    let target = settings.target(Arc::clone(&target.backend));
+                    main.rule.canary = Some(Arc::new((Arc::clone(&canary), target)))
                 }
                 None => {
                     let place = format!("{}{}", entry.host, entry.path.unwrap_or_default());
@@ -219,7 +222,11 @@ fn serve(
     let passes_through = site.settings.passes_through;
     // Annotations can make a behavior megabytes large, so rules that share one also share its modified copy.
     let mut without_redirect = HashMap::new();
-    for entry in site.entries.clone() {
+    let mut entries = site.entries.clone();
+    if passes_through && port.transport == Transport::Tls {
+        keep_connection_rules(&mut entries);
+    }
+    for entry in entries {
         let host = entry.host.as_str();
         if belongs_to_gateway(port, host, &site.owner.key.0) {
             site.fault(NOT_SERVED, format!("host {host:?}: a Gateway serves it on port {number}"));
@@ -254,6 +261,18 @@ fn serve(
         host.clone_into(&mut listener.table.ingress_host);
         listener.table.add("", rule);
     }
+}
+
+/// Removes the rules that must not receive a host's passthrough connections: rules without a backend, and
+/// other paths if the host has a rule for `/`.
+fn keep_connection_rules(entries: &mut Vec<Entry>) {
+    let is_root = |entry: &Entry| entry.path.as_deref() == Some("/");
+    let with_root: HashSet<String> =
+        entries.iter().filter(|entry| is_root(entry)).map(|entry| entry.host.clone()).collect();
+    entries.retain(|entry| {
+        entry.host.is_empty()
+            || !entry.rule.backends.0.is_empty() && (is_root(entry) || !with_root.contains(&entry.host))
+    });
 }
 
 /// Returns whether a Gateway serves this host through an exact listener or a route. Wildcard routes of other

@@ -11,8 +11,8 @@ use super::{
 use crate::{
     access::Access,
     affinity::Affinity,
-    backends::Fraction,
-    behavior::{Behavior, HeaderChanges, Redirect, RedirectTarget, Rewrite, Timeouts},
+    backends::{Backend, Fraction, Target},
+    behavior::{Behavior, Redirect, RedirectTarget, Rewrite, Timeouts},
     canary::Canary,
     cors::Cors,
     pattern::Budget,
@@ -30,8 +30,10 @@ pub(super) struct Settings {
     pub behavior: Behavior,
     /// Paths are regular expressions.
     pub is_pattern: bool,
-    pub speaks_http2: bool,
-    pub backend_tls: Option<Arc<BackendTls>>,
+    speaks_http2: bool,
+    backend_tls: Option<Arc<BackendTls>>,
+    /// The path that `/` redirects to, from `app-root`.
+    pub root: Option<String>,
     /// Whether TLS is passed through to the backends.
     pub passes_through: bool,
     /// The canary settings, if this Ingress is a canary.
@@ -44,13 +46,26 @@ pub(super) struct Settings {
     pub shares_hosts_with: Vec<String>,
 }
 
+impl Settings {
+    /// Applies `backend-protocol` to a backend.
+    pub fn target(&self, backend: Arc<Backend>) -> Target {
+        let mut target = Target::from(backend);
+        target.speaks_http2 |= self.speaks_http2;
+        target.tls = self.backend_tls.clone();
+        if let (Some((name, _)), Some(tls)) = (&target.backend.name, &mut target.tls) {
+            // Most external servers require SNI.
+            *tls = Arc::new(BackendTls::new(name.clone().try_into().ok(), Trust::Insecure));
+        }
+        target
+    }
+}
+
 pub(super) fn read(of: &mut Annotations<'_>, access: Access, budget: &mut Budget<'_>) -> Settings {
-    let behavior = Behavior { access, ..behavior(of) };
     // As in nginx, a rewrite with capture groups implies regex paths.
-    let has_groups = matches!(&behavior.rewrite, Some(Rewrite::Whole(to)) if to.contains('$'))
-        || matches!(&behavior.redirect, Some(Redirect { to: RedirectTarget::Rewritten(to), .. }) if to.contains('$'));
+    let has_groups = of.peek("rewrite-target").is_some_and(|to| to.contains('$'));
+    let behavior = Behavior { access, ..behavior(of) };
     let protocol = of.read("backend-protocol", |name| match name.to_ascii_uppercase().as_str() {
-        "HTTP" | "AUTO_HTTP" => Some((false, false)),
+        "HTTP" => Some((false, false)),
         "HTTPS" => Some((false, true)),
         "GRPC" => Some((true, false)),
         "GRPCS" => Some((true, true)),
@@ -67,6 +82,7 @@ pub(super) fn read(of: &mut Annotations<'_>, access: Access, budget: &mut Budget
         is_pattern: of.flag("use-regex").unwrap_or_default() || has_groups,
         speaks_http2,
         backend_tls: speaks_tls.then(|| Arc::new(BackendTls::new(None, Trust::Insecure))),
+        root: of.read("app-root", |path| (path.starts_with('/') && is_url(path)).then(|| path.to_owned())),
         passes_through,
         canary: canary(of, budget),
         aliases: of.read("server-alias", aliases::parse).unwrap_or_default(),
@@ -76,22 +92,20 @@ pub(super) fn read(of: &mut Annotations<'_>, access: Access, budget: &mut Budget
 }
 
 fn behavior(of: &mut Annotations<'_>) -> Behavior {
-    let path = |value: &str| (value.starts_with('/') && is_header(value)).then(|| value.to_owned());
     let (usual, read_timeout) = (Timeouts::default(), of.read("proxy-read-timeout", seconds));
-    let prefix = of.parse::<HeaderValue>("x-forwarded-prefix").map(|prefix| HeaderChanges {
-        set: vec![(HeaderName::from_static("x-forwarded-prefix"), prefix)],
-        ..HeaderChanges::default()
-    });
+    let mut template = |name: &str, header: &'static str| {
+        of.read(name, |value| is_url(value).then(|| (HeaderName::from_static(header), value.to_owned())))
+    };
+    let templates =
+        [template("upstream-vhost", "host"), template("x-forwarded-prefix", "x-forwarded-prefix")];
     let (rewrite, moved) = of.read("rewrite-target", rewrite_target).unwrap_or_default();
     Behavior {
         redirects_to_tls: of.flag("ssl-redirect").unwrap_or(true),
         always_redirects_to_tls: of.flag("force-ssl-redirect").unwrap_or_default(),
         rewrite,
-        rewrite_host: of.read("upstream-vhost", |host| host.parse().ok().filter(|_| !host.contains('$'))),
-        request_headers: prefix.into_iter().collect(),
-        root: of.read("app-root", path),
-        redirect: redirect(of, "temporal-redirect", 302)
-            .or_else(|| redirect(of, "permanent-redirect", 301))
+        request_templates: templates.into_iter().flatten().collect(),
+        redirect: redirect(of, "temporal-redirect", 302, 307)
+            .or_else(|| redirect(of, "permanent-redirect", 301, 308))
             .or(moved),
         cors: cors(of),
         affinity: affinity(of),
@@ -120,13 +134,14 @@ fn rewrite_target(to: &str) -> Option<(Option<Rewrite>, Option<Redirect>)> {
         return is_url(to)
             .then(|| (None, Some(Redirect { code: 302, to: RedirectTarget::Rewritten(to.to_owned()) })));
     }
-    (to.starts_with('/') && is_header(to)).then(|| (Some(Rewrite::Whole(to.to_owned())), None))
+    (to.starts_with(['/', '$']) && is_url(to)).then(|| (Some(Rewrite::Template(to.to_owned())), None))
 }
 
-fn redirect(of: &mut Annotations<'_>, name: &str, usual_code: u16) -> Option<Redirect> {
+fn redirect(of: &mut Annotations<'_>, name: &str, usual_code: u16, code_max: u16) -> Option<Redirect> {
     let to = of.read(name, |url| is_url(url).then(|| RedirectTarget::Url(url.to_owned())))?;
-    let code =
-        of.read(&format!("{name}-code"), |code| code.parse().ok().filter(|code| (300..400).contains(code)));
+    let code = of.read(&format!("{name}-code"), |code| {
+        code.parse().ok().filter(|code| (300..=code_max).contains(code))
+    });
     Some(Redirect { code: code.unwrap_or(usual_code), to })
 }
 
@@ -164,14 +179,14 @@ fn affinity(of: &mut Annotations<'_>) -> Option<Affinity> {
     of.read("affinity-mode", |mode| (mode == "persistent").then_some(()));
     let plain =
         |value: &str| (is_header(value) && !value.contains([';', '=', ' '])).then(|| value.to_owned());
-    let path = of.read("session-cookie-path", plain).unwrap_or_else(|| "/".into());
-    let mut attributes = format!("; Path={path}; HttpOnly");
+    let mut attributes = "; HttpOnly".to_owned();
     let expires = of.parse::<u64>("session-cookie-expires");
     attributes.extend(of.parse("session-cookie-max-age").or(expires).map(|age| format!("; Max-Age={age}")));
     attributes.extend(of.read("session-cookie-domain", plain).map(|domain| format!("; Domain={domain}")));
     attributes.extend(of.read("session-cookie-samesite", plain).map(|mode| format!("; SameSite={mode}")));
     Some(Affinity {
         name: of.read("session-cookie-name", plain).unwrap_or_else(|| "INGRESSCOOKIE".into()),
+        path: of.read("session-cookie-path", plain),
         attributes,
         is_always_secure: of.flag("session-cookie-secure").unwrap_or_default(),
     })
@@ -179,17 +194,18 @@ fn affinity(of: &mut Annotations<'_>) -> Option<Affinity> {
 
 fn canary(of: &mut Annotations<'_>, budget: &mut Budget<'_>) -> Option<Canary> {
     // Treat an invalid value as true, so that an intended canary does not receive all requests.
-    if !of.has("canary") || of.flag("canary") == Some(false) {
+    if of.peek("canary").is_none() || of.flag("canary") == Some(false) {
         return None;
     }
     let pattern = of.read("canary-by-header-pattern", |text| budget.compile(text).ok()).map(Text::Pattern);
+    let value = of.parse::<String>("canary-by-header-value").filter(|value| !value.is_empty());
     Some(Canary {
         header: of.parse("canary-by-header"),
-        header_value: of.parse("canary-by-header-value").map(Text::Exact).or(pattern),
+        header_value: value.map(Text::Exact).or(pattern),
         cookie: of.parse("canary-by-cookie"),
         weight: Fraction {
             numerator: of.parse("canary-weight").unwrap_or_default(),
-            denominator: of.parse("canary-weight-total").filter(|total| *total > 0).unwrap_or(100),
+            denominator: of.parse::<u32>("canary-weight-total").unwrap_or_default().max(100),
         },
     })
 }

@@ -1,8 +1,11 @@
 //! Parses one Ingress in isolation into rules, certificates and errors.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeSet, HashSet},
+    sync::Arc,
+};
 
-use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressSpec};
+use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressRule, IngressSpec};
 
 use super::{
     IGNORED, NOT_SERVED,
@@ -12,17 +15,17 @@ use super::{
     settings::{self, Settings},
 };
 use crate::{
-    Fault, Owner,
+    Fault, Key, Owner,
     access::Access,
     backends::{Backends, PortRef, Shares, Target},
-    behavior::Behavior,
+    behavior::{Behavior, Redirect, RedirectTarget, Rewrite},
     key, limits,
     material::Lookup,
     path::ACME_CHALLENGES,
     pattern::{Budget, Pattern, Patterns},
     quota::Copies,
-    table::{Path, Rule},
-    tls::{BackendTls, Identity, Trust},
+    table::{Path, Rank, Rule},
+    tls::Identity,
 };
 
 /// The response status when an Ingress's access controls cannot be enforced, as in ingress-nginx.
@@ -50,6 +53,11 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    /// Identifies the primary rule of a canary. The same path can be listed as an exact path and as a prefix.
+    pub fn place(&self) -> (String, Option<String>, bool) {
+        (self.host.clone(), self.path.clone(), matches!(self.rule.path, Path::Exact(_)))
+    }
+
     /// How much a copy of this entry counts toward [`limits::RULES_MAX`].
     pub fn cost(&self) -> usize {
         1 + self.path.as_ref().map_or(0, String::len) / limits::RULE_TEXT_BYTES
@@ -59,6 +67,7 @@ impl Entry {
 impl Site {
     pub fn read(
         ingress: &Arc<Ingress>,
+        regex_hosts: &HashSet<Key>,
         backends: &mut Backends<'_>,
         lookup: Lookup<'_>,
         patterns: &mut Patterns,
@@ -84,7 +93,8 @@ impl Site {
             site.fault(NOT_SERVED, format!("all requests are refused: {why}"));
         }
         annotations.ignored.into_iter().for_each(|why| site.fault(IGNORED, why));
-        site.read_rules(spec, annotations.has_guard, backends, &mut budget);
+        site.read_rules(spec, annotations.has_guard, regex_hosts, backends, &mut budget);
+        site.add_root_redirects();
         aliases::add(&mut site);
         site.read_certificates(spec, lookup, copies);
         site
@@ -101,26 +111,35 @@ impl Site {
         &mut self,
         spec: &IngressSpec,
         has_guard: bool,
+        regex_hosts: &HashSet<Key>,
         backends: &mut Backends<'_>,
         budget: &mut Budget<'_>,
     ) {
         let behavior = Arc::new(self.settings.behavior.clone());
         let challenges = for_challenges(&behavior);
-        let default = spec.default_backend.as_ref().map(|backend| {
-            let shares = Shares::one(self.target(backend, backends));
-            Rule::new(&self.owner, Path::prefix("/"), shares, &behavior)
-        });
-        let mut hosts = Vec::new();
+        // ingress-nginx does not rewrite a path that equals the target, such as `/` with the target `/`.
+        let unchanged = match &behavior.rewrite {
+            Some(Rewrite::Template(to)) => {
+                Some((to.as_str(), Arc::new(Behavior { rewrite: None, ..Behavior::clone(&behavior) })))
+            }
+            _ => None,
+        };
+        let behavior_of = |path: &str| {
+            unchanged.as_ref().filter(|(to, _)| *to == path).map_or(&behavior, |(_, plain)| plain)
+        };
         for one in spec.rules.iter().flatten() {
-            let host = one.host.as_deref().unwrap_or_default().to_ascii_lowercase();
+            let host = host_of(one);
+            let has_patterns = regex_hosts.contains(&(self.owner.key.0.clone(), host.clone()));
             for path in one.http.iter().flat_map(|http| &http.paths) {
-                let text = path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/");
+                let text = text_of(path);
                 let shares = Shares::one(self.target(&path.backend, backends));
-                let rule = match read_path(path, text, self.settings.is_pattern, budget) {
+                let is_pattern =
+                    self.settings.is_pattern || has_patterns && path.path_type == "ImplementationSpecific";
+                let rule = match read_path(path, text, is_pattern, budget) {
                     Ok(_) if text.starts_with(ACME_CHALLENGES) => {
                         Rule::new(&self.owner, challenge_path(path, text), shares, &challenges)
                     }
-                    Ok(path) => Rule::new(&self.owner, path, shares, &behavior),
+                    Ok(path) => Rule::new(&self.owner, path, shares, behavior_of(text)),
                     Err(why) => {
                         self.fault(NOT_SERVED, format!("path \"{text:.200}\" {why}"));
                         if !has_guard {
@@ -139,12 +158,50 @@ impl Site {
                     alias: None,
                 });
             }
-            hosts.push(host);
         }
-        hosts.push(String::new());
-        for host in hosts {
-            self.entries.extend(default.clone().map(|rule| Entry { host, path: None, rule, alias: None }));
+        let default = spec.default_backend.as_ref().map(|backend| {
+            let shares = Shares::one(self.target(backend, backends));
+            Rule {
+                rank: Rank::DefaultBackend,
+                ..Rule::new(&self.owner, Path::prefix("/"), shares, behavior_of("/"))
+            }
+        });
+        self.add_fallbacks(spec, default, &behavior);
+    }
+
+    /// Adds the rules for requests that match none of the listed paths.
+    fn add_fallbacks(&mut self, spec: &IngressSpec, default: Option<Rule>, behavior: &Arc<Behavior>) {
+        let entry = |host, rule| Entry { host, path: None, rule, alias: None };
+        let rules = spec.rules.as_deref().unwrap_or_default();
+        if let Some(default) = default {
+            self.entries.extend(rules.iter().map(|one| entry(host_of(one), default.clone())));
+            // An Ingress without rules exists to serve unknown hosts, so it has priority for them.
+            let rank = if rules.is_empty() { Rank::DefaultBackend } else { Rank::LastResort };
+            self.entries.push(entry(String::new(), Rule { rank, ..default }));
+        } else if self.settings.canary.is_none() {
+            // A redirect applies to the whole host. A host without paths still presents its certificate.
+            let rule = Rule::new(&self.owner, Path::prefix("/"), Shares::default(), behavior);
+            let rule = Rule { rank: Rank::LastResort, ..rule };
+            let hosts = rules.iter().filter(|one| one.http.is_none() || behavior.redirect.is_some());
+            let hosts = hosts.map(host_of).filter(|host| !host.is_empty());
+            self.entries.extend(hosts.map(|host| entry(host, rule.clone())));
         }
+    }
+
+    /// Redirects `/` on each host to `app-root`, whichever Ingress serves that path.
+    fn add_root_redirects(&mut self) {
+        let Some(root) = self.settings.root.clone().filter(|_| self.settings.canary.is_none()) else {
+            return;
+        };
+        let redirect = Some(Redirect { code: 302, to: RedirectTarget::Url(root) });
+        let behavior = Behavior { redirect, access: Access::default(), ..self.settings.behavior.clone() };
+        let rule = Rule::new(&self.owner, Path::exact("/"), Shares::default(), &Arc::new(behavior));
+        let mut seen = BTreeSet::new();
+        let hosts = self.entries.iter().map(|entry| &entry.host).filter(|host| seen.insert(*host));
+        let entry = |host: &String| Entry { host: host.clone(), path: None, rule: rule.clone(), alias: None };
+        let mut entries: Vec<Entry> = hosts.map(entry).collect();
+        entries.append(&mut self.entries);
+        self.entries = entries;
     }
 
     fn target(&mut self, backend: &IngressBackend, backends: &mut Backends<'_>) -> Target {
@@ -154,14 +211,8 @@ impl Site {
             let port = port.name.map_or(PortRef::Number(port.number.unwrap_or_default()), PortRef::Name);
             backends.find_or_follow((self.owner.key.0.clone(), service.name.clone()), port)
         });
-        let mut target = Target::from(found.map_err(|why| self.fault(NOT_SERVED, why)).unwrap_or_default());
-        target.speaks_http2 |= self.settings.speaks_http2;
-        target.tls = self.settings.backend_tls.clone();
-        if let (Some((name, _)), Some(tls)) = (&target.backend.name, &mut target.tls) {
-            // Most external servers require SNI.
-            *tls = Arc::new(BackendTls::new(name.clone().try_into().ok(), Trust::Insecure));
-        }
-        target
+        let backend = found.map_err(|why| self.fault(NOT_SERVED, why)).unwrap_or_default();
+        self.settings.target(backend)
     }
 
     fn read_certificates(&mut self, spec: &IngressSpec, lookup: Lookup<'_>, copies: &mut Copies) {
@@ -170,7 +221,16 @@ impl Site {
         let mut served: BTreeSet<String> = self.entries.iter().map(|entry| entry.host.clone()).collect();
         let host_cost: usize = for_all.iter().map(Entry::cost).sum();
         let mut cost = self.entries.len();
-        for (number, tls) in spec.tls.iter().flatten().enumerate() {
+        let all = spec.tls.as_deref().unwrap_or_default();
+        let mut unlisted = served.clone();
+        for host in all.iter().flat_map(|tls| tls.hosts.iter().flatten()) {
+            unlisted.remove(&host.to_ascii_lowercase());
+        }
+        // A single entry without hosts serves all of them, whichever names its certificate has.
+        if matches!(all, [only] if only.hosts.as_ref().is_none_or(Vec::is_empty)) {
+            unlisted.clear();
+        }
+        for (number, tls) in all.iter().enumerate() {
             let mut hosts: Vec<String> =
                 tls.hosts.iter().flatten().map(|host| host.to_ascii_lowercase()).collect();
             let rules = cost + hosts.len() * host_cost;
@@ -203,12 +263,45 @@ impl Site {
             let Some(secret) = tls.secret_name.clone().filter(|name| !name.is_empty()) else { continue };
             match Identity::read(lookup, (self.owner.key.0.clone(), secret)) {
                 Ok(identity) => {
+                    // A certificate that is valid for an unlisted host precedes entries without hosts.
+                    if !unlisted.is_empty()
+                        && copies.spend(&self.owner.key.0, unlisted.len() * identity.cost())
+                    {
+                        let mut named: Vec<_> = identity
+                            .take_valid_hosts(&mut unlisted)
+                            .map(|host| (host, identity.clone()))
+                            .collect();
+                        named.append(&mut self.certificates);
+                        self.certificates = named;
+                    }
                     self.certificates.extend(hosts.into_iter().map(|host| (host, identity.clone())))
                 }
                 Err(why) => self.fault(NOT_SERVED, why),
             }
         }
     }
+}
+
+/// Returns the hosts of an Ingress, each with the namespace, on which ingress-nginx reads the paths of all
+/// Ingresses as regular expressions.
+pub(super) fn regex_hosts(ingress: &Ingress) -> Vec<Key> {
+    let mut annotations = Annotations::new(ingress.metadata.annotations.as_ref());
+    let target = annotations.peek("rewrite-target").filter(|to| !to.is_empty());
+    let is_pattern = annotations.flag("use-regex").unwrap_or_default();
+    let has_pattern = |rule: &&IngressRule| {
+        let mut paths = rule.http.iter().flat_map(|http| &http.paths);
+        paths.any(|path| is_pattern || target.is_some_and(|to| to != text_of(path)))
+    };
+    let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+    rules.filter(has_pattern).map(|rule| (key(&ingress.metadata).0, host_of(rule))).collect()
+}
+
+fn host_of(rule: &IngressRule) -> String {
+    rule.host.as_deref().unwrap_or_default().to_ascii_lowercase()
+}
+
+fn text_of(path: &HTTPIngressPath) -> &str {
+    path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/")
 }
 
 fn names_all_hosts(spec: &IngressSpec) -> bool {

@@ -262,13 +262,16 @@ fn canary_selection_takes_precedence_over_weight() {
     }
     let all = planned("100");
     let found = rule(&all, 80, "a.io/").unwrap();
-    let cookie =
-        found.behavior.affinity.as_ref().unwrap().set_cookie("10.0.0.1:80".parse().unwrap(), false).unwrap();
-    assert_eq!(
-        outcome(Some(found), &[(http::header::COOKIE, cookie)].into_iter().collect()),
-        "a",
-        "its session goes on"
-    );
+    let cookie = found
+        .behavior
+        .affinity
+        .as_ref()
+        .unwrap()
+        .set_cookie("10.0.0.1:80".parse().unwrap(), false, &found.path)
+        .unwrap();
+    let mut asked = headers(&[("x-new", "always")]);
+    asked.insert(http::header::COOKIE, cookie);
+    assert_eq!(outcome(Some(found), &asked), "a", "its session goes on");
 
     let foreign = plan(&[
         site("main", "/", "a", &[]),
@@ -427,7 +430,14 @@ fn passwords_are_not_copied_for_each_ingress() {
         let annotations = [("auth-type", "basic"), ("auth-secret", "users"), ("auth-secret-type", kind)];
         let ingress = site("site", "a.io/", "a", &annotations);
         let site = with_backends(|all| {
-            Site::read(&ingress, all, &|_| secret.clone(), &mut Default::default(), &mut Default::default())
+            Site::read(
+                &ingress,
+                &HashSet::new(),
+                all,
+                &|_| secret.clone(),
+                &mut Default::default(),
+                &mut Default::default(),
+            )
         });
         site.settings.behavior.access.basic.unwrap()
     });
@@ -471,5 +481,126 @@ fn the_ingresses_of_a_namespace_share_a_limit_on_copies() {
         assert_eq!(sites.map(|(_, host)| plan.ports[&80].listeners.get(host).is_some()), [true, false, true]);
         assert_eq!(plan.faults.iter().filter(|fault| fault.message.contains("too many rules")).count(), 1);
         assert!(certificate(&plan, "d.io").is_some());
+    }
+}
+
+/// An Ingress of our class with this spec.
+fn with_spec(key: &str, mut spec: Value, annotations: &[(&str, &str)]) -> Arc<Ingress> {
+    spec["ingressClassName"] = "kontiki".into();
+    let spec = Arc::into_inner(read(spec));
+    Arc::new(Ingress { spec, ..Arc::unwrap_or_clone(site(key, "/", "a", annotations)) })
+}
+
+/// The rules for `a.io`, each given as a path, its type, a Service and a port.
+fn rules(paths: &[(&str, &str, &str, u16)]) -> Value {
+    let paths = paths.iter().map(|(path, kind, service, port)| {
+        json!({"path": path, "pathType": kind, "backend": backend(service, json!({"number": port}))})
+    });
+    json!({"rules": [{"host": "a.io", "http": {"paths": paths.collect::<Vec<_>>()}}]})
+}
+
+#[test]
+fn a_default_backend_yields_to_newer_rules() {
+    let default = |service| backend(service, json!({"number": 80}));
+    let plan = plan(&[
+        with_spec(
+            "1",
+            json!({"defaultBackend": default("a"), "rules": [{"host": "a.io"}, {"host": "b.io"}]}),
+            &[],
+        ),
+        site("2", "a.io/", "b", &[]),
+        with_spec("3", json!({"defaultBackend": default("b")}), &[]),
+    ]);
+    assert_eq!(["a.io/x", "b.io/x", "c.io/x"].map(|url| get(&plan, 80, url)), ["b", "a", "b"]);
+}
+
+#[test]
+fn redirects_apply_to_paths_that_the_ingress_does_not_list() {
+    let plan = plan(&[
+        site("1", "a.io/", "b", &[]),
+        site("2", "a.io/app", "a", &[("app-root", "/app")]),
+        with_spec("3", json!({"rules": [{"host": "old.io"}]}), &[("permanent-redirect", "https://a.io")]),
+        site("4", "b.io/x", "a", &[("temporal-redirect", "https://a.io"), ("temporal-redirect-code", "308")]),
+    ]);
+    let code = |url| rule(&plan, 80, url).unwrap().behavior.redirect.as_ref().map(|to| to.code);
+    assert_eq!(["a.io/", "a.io/x", "old.io/x", "b.io/y"].map(code), [Some(302), None, Some(301), Some(302)]);
+}
+
+#[test]
+fn a_path_that_equals_the_rewrite_target_is_not_rewritten() {
+    let paths = rules(&[("/", "Prefix", "a", 80), ("/b", "Prefix", "b", 80)]);
+    let plan = plan(&[with_spec("site", paths, &[("rewrite-target", "/")])]);
+    let is_rewritten = |url| rule(&plan, 80, url).unwrap().behavior.rewrite.is_some();
+    assert_eq!(["a.io/style.css", "a.io/b/x"].map(is_rewritten), [false, true]);
+}
+
+#[test]
+fn one_ingress_enables_regular_expressions_for_its_host() {
+    for (annotation, expect) in
+        [(("use-regex", "true"), "b"), (("rewrite-target", "/new"), "b"), (("rewrite-target", "/"), "a")]
+    {
+        let admin = with_spec("admin", rules(&[("/v[0-9]/admin", "ImplementationSpecific", "b", 80)]), &[]);
+        let plan = plan(&[site("site", "a.io/", "a", &[annotation]), admin]);
+        assert_eq!(get(&plan, 80, "a.io/v1/admin"), expect, "{annotation:?}");
+    }
+}
+
+#[test]
+fn a_backend_may_name_the_target_port() {
+    let plan = plan(&[with_spec("site", rules(&[("/", "Prefix", "a", 8081)]), &[])]);
+    let pods = &rule(&plan, 80, "a.io/").unwrap().backends.pick(0).unwrap().backend.pods;
+    assert_eq!(*pods, ["10.0.0.1:81".parse().unwrap()]);
+}
+
+#[test]
+fn a_certificate_serves_the_unlisted_hosts_that_it_is_valid_for() {
+    let tls = json!([{"secretName": "cert", "hosts": ["b.io"]}]);
+    let plan =
+        plan(&[with_spec("site", json!({"tls": tls, "rules": [{"host": "a.io"}, {"host": "c.io"}]}), &[])]);
+    assert_eq!(["a.io", "c.io"].map(|host| certificate(&plan, host).is_some()), [true, false]);
+}
+
+#[test]
+fn passthrough_connections_go_to_the_root_path() {
+    let paths = rules(&[("/api", "Prefix", "b", 80), ("/", "Prefix", "a", 80)]);
+    let plan = plan(&[with_spec("site", paths, &[("ssl-passthrough", "true"), ("app-root", "/api")])]);
+    let table = &plan.ports[&443].listeners.nearest("a.io").unwrap().table;
+    assert_eq!(outcome(table.for_connection("a.io"), &headers(&[])), "a");
+}
+
+#[test]
+fn a_canary_uses_the_protocol_of_the_primary_rule_with_its_path_type() {
+    let main = rules(&[("/x", "Exact", "a", 80), ("/x", "Prefix", "a", 80)]);
+    let canary = [
+        ("canary", "true"),
+        ("canary-weight-total", "10"),
+        ("canary-by-header", "x-new"),
+        ("canary-by-header-value", ""),
+    ];
+    let plan = plan(&[
+        with_spec("main", main, &[("backend-protocol", "GRPCS")]),
+        site("new", "a.io/x", "b", &canary),
+    ]);
+    assert!(rule(&plan, 80, "a.io/x").unwrap().canary.is_none());
+    let (canary, target) = rule(&plan, 80, "a.io/x/y").unwrap().canary.as_deref().unwrap();
+    assert!(target.speaks_http2 && target.tls.is_some());
+    assert_eq!(
+        (canary.weight.denominator, canary.is_requested(&headers(&[("x-new", "always")]))),
+        (100, Some(true))
+    );
+}
+
+#[test]
+fn a_session_cookie_has_the_path_of_its_rule() {
+    for (annotation, expect) in [
+        (("ssl-redirect", "true"), "; Path=/shop;"),
+        (("session-cookie-path", "/x"), "; Path=/x;"),
+        (("use-regex", "true"), "; Path=/;"),
+    ] {
+        let plan = plan(&[site("site", "a.io/shop", "a", &[("affinity", "cookie"), annotation])]);
+        let found = rule(&plan, 80, "a.io/shop").unwrap();
+        let affinity = found.behavior.affinity.as_ref().unwrap();
+        let cookie = affinity.set_cookie("10.0.0.1:80".parse().unwrap(), false, &found.path).unwrap();
+        assert!(cookie.to_str().unwrap().contains(expect), "{cookie:?}");
     }
 }

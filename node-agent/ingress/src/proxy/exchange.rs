@@ -5,7 +5,9 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use http::{HeaderValue, Request, Response, StatusCode, header, request::Parts, uri::PathAndQuery};
+use http::{
+    HeaderName, HeaderValue, Request, Response, StatusCode, header, request::Parts, uri::PathAndQuery,
+};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Full};
 use http_client::relay::Relay;
@@ -106,9 +108,6 @@ impl Exchange<'_> {
                 None => reply::status(StatusCode::URI_TOO_LONG),
             });
         }
-        if let Some(root) = behavior.root.as_ref().filter(|_| head.uri.path() == "/") {
-            return Some(reply::redirect(302, root));
-        }
         let body_max = behavior.body_max?;
         let length: u64 = head.headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()?;
         (length > body_max).then(|| reply::status(StatusCode::PAYLOAD_TOO_LARGE))
@@ -171,13 +170,12 @@ impl Exchange<'_> {
         permit: Option<Permit>,
     ) -> Result<Reply, StatusCode> {
         let Some(target) = self.target.filter(|target| target.backend.exists) else {
-            // gRPC clients map 503 to UNAVAILABLE, the status that the Gateway API requires for a GRPCRoute
-            // without a usable backend.
-            let is_grpc = self.rule.owner.kind == "GRPCRoute";
-            return Err(if is_grpc {
-                StatusCode::SERVICE_UNAVAILABLE
-            } else {
-                StatusCode::INTERNAL_SERVER_ERROR
+            return Err(match (self.rule.owner.kind, self.target) {
+                ("Ingress", None) => StatusCode::NOT_FOUND,
+                // gRPC clients map 503 to UNAVAILABLE, the status that the Gateway API requires for a GRPCRoute
+                // without a usable backend.
+                ("Ingress" | "GRPCRoute", _) => StatusCode::SERVICE_UNAVAILABLE,
+                _ => StatusCode::INTERNAL_SERVER_ERROR,
             });
         };
         let resolved = match &target.backend.name {
@@ -206,7 +204,7 @@ impl Exchange<'_> {
         let BackendResponse { mut backend_response, pod, deadline } =
             self.send(target, session, request).await?;
         if let Some(affinity) = affinity.filter(|_| session != Some(pod))
-            && let Some(cookie) = affinity.set_cookie(pod, self.sender.is_secure)
+            && let Some(cookie) = affinity.set_cookie(pod, self.sender.is_secure, &self.rule.path)
         {
             backend_response.headers_mut().append(header::SET_COOKIE, cookie);
         }
@@ -227,9 +225,17 @@ impl Exchange<'_> {
     /// Applies the rule's rewrites and header changes.
     fn prepare(&self, head: &mut Parts) -> Result<(), StatusCode> {
         let behavior = self.behavior;
+        let (own, by) = (self.variables(head), &self.rule.path);
+        let expand = |(name, template): &(HeaderName, String)| {
+            let groups = if template.contains('$') { by.groups(own.uri.path()) } else { Vec::new() };
+            Some((name.clone(), HeaderValue::try_from(own.expand(template, &groups)?).ok()?))
+        };
+        let expanded: Option<Vec<_>> = behavior.request_templates.iter().map(expand).collect();
         if let Some(to) = &behavior.rewrite {
-            head.uri =
-                rewrite::rewritten(&self.rule.path, to, &head.uri).ok_or(StatusCode::BAD_REQUEST)?.into();
+            head.uri = rewrite::rewritten(&own, by, to).ok_or(StatusCode::BAD_REQUEST)?.into();
+        }
+        for (name, value) in expanded.ok_or(StatusCode::BAD_REQUEST)? {
+            head.headers.insert(name, value);
         }
         if let Some(host) = &behavior.rewrite_host {
             head.headers.insert(header::HOST, host.clone());

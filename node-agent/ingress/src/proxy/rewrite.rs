@@ -11,12 +11,12 @@ use routes::{
 };
 
 /// Returns the rewritten path and query, or `None` if the path would escape the directory given by `to`.
-pub fn rewritten(by: &Path, to: &Rewrite, uri: &Uri) -> Option<PathAndQuery> {
-    let new = new_path(by, to, uri.path());
+pub fn rewritten(own: &Variables<'_>, by: &Path, to: &Rewrite) -> Option<PathAndQuery> {
+    let new = new_path(own, by, to)?;
     if path::has_parent_segment(&new) {
         return None;
     }
-    with_query(&new, uri).parse().ok()
+    with_query(&new, own.uri).parse().ok()
 }
 
 fn with_query(url: &str, of: &Uri) -> String {
@@ -30,8 +30,7 @@ pub fn location(own: &Variables<'_>, by: &Path, to: &RedirectTarget) -> Option<S
     let (scheme, host, port, path) = match to {
         RedirectTarget::Url(url) => return own.expand(url, &[]),
         RedirectTarget::Rewritten(url) => {
-            let groups = if let Path::Pattern { regex, .. } = by { regex.groups(uri.path()) } else { None };
-            let groups = groups.unwrap_or_default();
+            let groups = by.groups(uri.path());
             return match url.strip_suffix('?') {
                 Some(url) => own.expand(url, &groups),
                 None => own.expand(url, &groups).map(|url| with_query(&url, uri)),
@@ -46,25 +45,27 @@ pub fn location(own: &Variables<'_>, by: &Path, to: &RedirectTarget) -> Option<S
     let port = port.or(scheme.map(usual)).unwrap_or(own.port);
     let (scheme, host) = (scheme.unwrap_or(own.scheme), host.unwrap_or(own.host));
     let port = if port == usual(scheme) { String::new() } else { format!(":{port}") };
-    let path = path.as_ref().map_or_else(|| uri.path().to_owned(), |to| new_path(by, to, uri.path()));
+    let path = path.as_ref().map_or_else(|| Some(uri.path().to_owned()), |to| new_path(own, by, to))?;
     let slash = if path.starts_with('/') { "" } else { "/" };
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     Some(format!("{scheme}://{host}{port}{slash}{path}{query}"))
 }
 
-/// Applies the rewrite `to` to a path that matched `by`.
-fn new_path(by: &Path, to: &Rewrite, path: &str) -> String {
-    match (by, to) {
+/// Applies the rewrite `to` to a request that matched `by`. Returns `None` if the result is too long.
+fn new_path(own: &Variables<'_>, by: &Path, to: &Rewrite) -> Option<String> {
+    let path = own.uri.path();
+    let absolute = |path: String| if path.starts_with('/') { path } else { format!("/{path}") };
+    Some(match (by, to) {
+        (_, Rewrite::Template(to)) => absolute(own.expand(to, &by.groups(path))?),
         (Path::Pattern { regex, .. }, Rewrite::Whole(to)) => {
             regex.groups(path).map_or_else(|| to.clone(), |groups| with_groups(to, &groups))
         }
         (Path::Prefix(prefix), Rewrite::Prefix(to)) => {
             let rest = path.strip_prefix(prefix.as_str()).unwrap_or_default();
-            let path = format!("{}{rest}", to.trim_end_matches('/'));
-            if path.starts_with('/') { path } else { format!("/{path}") }
+            absolute(format!("{}{rest}", to.trim_end_matches('/')))
         }
         (_, Rewrite::Whole(to) | Rewrite::Prefix(to)) => to.clone(),
-    }
+    })
 }
 
 /// Substitutes capture groups; `$1x` is the first group followed by `x`. Stops at the maximum URI length,
@@ -85,14 +86,24 @@ fn with_groups(text: &str, groups: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use routes::pattern::Pattern;
 
     use super::*;
+
+    fn variables(uri: &Uri) -> Variables<'_> {
+        static REST: LazyLock<(http::Method, http::HeaderMap, routes::Owner)> =
+            LazyLock::new(Default::default);
+        let ((method, headers, owner), client) = (&*REST, [192, 0, 2, 1].into());
+        Variables { scheme: "http", host: "x.io", port: 8080, client, method, uri, headers, owner }
+    }
 
     #[test]
     fn paths_are_rewritten() {
         let pattern = |text: &str| Path::Pattern { regex: Pattern::new(text).unwrap(), length: 0 };
         let (whole, prefix) = (|to: &str| Rewrite::Whole(to.into()), |to: &str| Rewrite::Prefix(to.into()));
+        let template = |to: &str| Rewrite::Template(to.into());
         for (path, to, uri, expect) in [
             (pattern("^/app(/|$)(.*)"), whole("/$2"), "/app/a/b?c=d", Some("/a/b?c=d")),
             (pattern("^/app(/|$)(.*)"), whole("/x$2y"), "/app/1", Some("/x1y")),
@@ -103,8 +114,13 @@ mod tests {
             (Path::prefix("/app"), prefix("/"), "/app", Some("/")),
             (Path::prefix("/"), prefix("/new"), "/a", Some("/new/a")),
             (Path::prefix("/"), prefix("/new"), "/..%2fold", None),
+            (pattern("^/app(/.*)"), template("$1"), "/app/a?b", Some("/a?b")),
+            (pattern("^/app/?(.*)"), template("$1"), "/app", Some("/")),
+            (pattern("^/(.*)"), template("/$host/$10"), "/v", Some("/x.io/v0")),
+            (Path::exact("/a"), template("/b$1"), "/a", Some("/b")),
+            (pattern("^/app"), template("/static/$arg_f"), "/app?f=../secret", None),
         ] {
-            let found = rewritten(&path, &to, &uri.parse().unwrap());
+            let found = rewritten(&variables(&uri.parse().unwrap()), &path, &to);
             assert_eq!(found.as_ref().map(PathAndQuery::as_str), expect, "{uri}");
         }
         assert_eq!(with_groups("/a$b$12$1x", &["", "one"]), "/a$bonex");
@@ -113,16 +129,8 @@ mod tests {
 
     #[test]
     fn redirects_preserve_unspecified_parts() {
-        let own = Variables {
-            scheme: "http",
-            host: "x.io",
-            port: 8080,
-            client: [192, 0, 2, 1].into(),
-            method: &http::Method::GET,
-            uri: &"/a/b?c".parse().unwrap(),
-            headers: &http::HeaderMap::new(),
-            owner: &routes::Owner::default(),
-        };
+        let uri = Uri::from_static("/a/b?c");
+        let own = variables(&uri);
         let to = |scheme: Option<&str>, port, path| RedirectTarget::Parts {
             scheme: scheme.map(str::to_owned),
             host: None,

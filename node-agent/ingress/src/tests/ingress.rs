@@ -16,6 +16,8 @@ const DEAD: u16 = 1;
 #[tokio::test]
 async fn requests_are_routed_to_current_pods() {
     let site = Site::start().await;
+    site.ingress("lost", "b.io/", "missing", &[]).await;
+    site.until("b.io/", 503).await;
     site.service("web", &[]).await;
     site.ingress("web", "a.io/app", "web", &[]).await;
     site.until("a.io/app/x", 503).await;
@@ -62,10 +64,12 @@ async fn annotations_take_effect_or_are_reported_in_an_event() {
         ("rewrite-target", "/new/$2"),
         ("backend-protocol", "GRPC"),
         ("proxy-buffering", "on"),
+        ("x-forwarded-prefix", "/$namespace$1"),
     ];
     site.ingress("web", "a.io/app(/|$)(.*)", "web", &annotations).await;
     let seen = site.until("a.io/app/x?q", 200).await.pod;
     assert_eq!((&seen["uri"], &seen["version"]), (&json!("/new/x?q"), &json!("HTTP/2.0")));
+    assert_eq!(seen["x-forwarded-prefix"], "/ns/");
     assert_eq!(site.fetch(get("a.io/app").method("PUT"), "four").await.pod["length"], 4);
     assert_eq!(site.fetch(get("a.io/app").method("PUT"), "fives").await.code, 413);
     let chunked = get("a.io/app").method("PUT").header("transfer-encoding", "chunked");
