@@ -19,32 +19,51 @@ pub struct Cors {
     pub allows_credentials: bool,
     /// How long a browser may cache a preflight response, in seconds.
     pub max_age_seconds: u64,
+    /// Whether the rules of ingress-nginx apply: a wildcard matches one label, `*` is sent literally, every
+    /// `OPTIONS` request is a preflight, and all responses carry all headers.
+    pub follows_nginx: bool,
 }
 
-/// Returns whether a request is a CORS preflight, which the proxy handles without a backend.
-pub fn is_preflight(method: &Method, headers: &HeaderMap) -> bool {
+/// Returns whether a request is a CORS preflight.
+fn is_preflight(method: &Method, headers: &HeaderMap) -> bool {
     method == Method::OPTIONS
         && headers.contains_key(header::ORIGIN)
         && headers.contains_key(header::ACCESS_CONTROL_REQUEST_METHOD)
 }
 
 impl Cors {
+    /// Returns whether the proxy responds to a request without a backend.
+    pub fn handles(&self, method: &Method, headers: &HeaderMap) -> bool {
+        is_preflight(method, headers)
+            || self.follows_nginx && method == Method::OPTIONS && self.allowed_origin(headers).is_some()
+    }
+
+    /// Returns the value of `Access-Control-Allow-Origin`, if the request's origin is allowed.
+    fn allowed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
+        if self.follows_nginx && self.origins.iter().any(|allowed| allowed == "*") {
+            return Some(HeaderValue::from_static("*"));
+        }
+        let value = headers.get(header::ORIGIN)?;
+        let (origin, dots) = (value.to_str().ok()?, |text: &str| text.matches('.').count());
+        let allows = |allowed: &String| {
+            includes(allowed, origin) && (!self.follows_nginx || dots(allowed) == dots(origin))
+        };
+        self.origins.iter().any(allows).then(|| value.clone())
+    }
+
     /// Returns the CORS response headers for a request. Empty if its origin is not allowed.
     pub fn grant(&self, method: &Method, request_headers: &HeaderMap) -> HeaderMap {
         let mut granted = HeaderMap::new();
-        let is_allowed = |origin: &&HeaderValue| {
-            origin.to_str().is_ok_and(|origin| self.origins.iter().any(|allowed| includes(allowed, origin)))
-        };
-        let Some(origin) = request_headers.get(header::ORIGIN).filter(is_allowed) else { return granted };
+        let Some(origin) = self.allowed_origin(request_headers) else { return granted };
         let mut put =
             |name: HeaderName, value: Option<HeaderValue>| granted.extend(value.map(|value| (name, value)));
-        put(header::ACCESS_CONTROL_ALLOW_ORIGIN, Some(origin.clone()));
+        put(header::ACCESS_CONTROL_ALLOW_ORIGIN, Some(origin));
         put(
             header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
             self.allows_credentials.then(|| HeaderValue::from_static("true")),
         );
         put(header::ACCESS_CONTROL_EXPOSE_HEADERS, join_header_values(&self.exposed));
-        if is_preflight(method, request_headers) {
+        if self.follows_nginx || is_preflight(method, request_headers) {
             // With credentials, browsers treat `*` literally, so echo the requested values.
             let list =
                 |allowed: &[String], request_header: HeaderName| match allowed.iter().any(|one| one == "*") {
@@ -78,7 +97,7 @@ fn join_header_values(list: &[String]) -> Option<HeaderValue> {
 }
 
 fn includes(allowed: &str, origin: &str) -> bool {
-    if allowed == "*" {
+    if allowed == "*" || allowed == "null" && origin == "null" {
         return true;
     }
     if origin.len() > limits::ORIGIN_BYTES_MAX {

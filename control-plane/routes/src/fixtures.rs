@@ -69,7 +69,7 @@ pub fn lookup(source: &Source) -> Option<Arc<Material>> {
     let data = match name.as_str() {
         "cert" => vec![("tls.crt", PEM.0.as_str()), ("tls.key", &PEM.1)],
         "ca" => vec![("ca.crt", PEM.0.as_str())],
-        "users" => vec![("auth", "# staff\nann:hash:comment\n")],
+        "users" => vec![("auth", "# staff\nann:hash:comment\nann:later\n")],
         "malformed" => vec![("tls.crt", "x"), ("tls.key", "x"), ("ca.crt", "x")],
         _ => return None,
     };

@@ -94,6 +94,7 @@ fn cors(of: &Value) -> Cors {
         exposed: list("exposeHeaders"),
         allows_credentials: of["allowCredentials"] == true,
         max_age_seconds: number(&of["maxAge"]).unwrap_or(CORS_MAX_AGE_SECONDS),
+        follows_nginx: false,
     }
 }
 

@@ -94,7 +94,8 @@ fn users(data: &BTreeMap<String, Vec<u8>>, is_map: bool) -> BTreeMap<String, Str
         let mut fields = line.split(':').map(str::to_owned);
         fields.next().zip(fields.next())
     };
-    lines.filter_map(user).collect()
+    // The first line for a user wins.
+    lines.rev().filter_map(user).collect()
 }
 
 fn external(
@@ -119,7 +120,8 @@ fn external(
     let response_headers = of.read("auth-response-headers", names).unwrap_or_default();
     let parameter = of.parse::<String>("auth-signin-redirect-param").unwrap_or_else(|| "rd".into());
     let sign_in = of.read("auth-signin", |url| {
-        let url = match (url.contains(&format!("{parameter}=")), url.contains('?')) {
+        let has_parameter = ['?', '&'].iter().any(|before| url.contains(&format!("{before}{parameter}=")));
+        let url = match (has_parameter, url.contains('?')) {
             (true, _) => url.to_owned(),
             (false, has_query) => {
                 format!(

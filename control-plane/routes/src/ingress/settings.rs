@@ -150,9 +150,8 @@ fn cors(of: &mut Annotations<'_>) -> Option<Cors> {
     let mut words_or =
         |name: &str, usual: &str| of.read(name, parse_list).or_else(|| parse_list(usual)).unwrap_or_default();
     let mut origins = words_or("cors-allow-origin", "*");
-    origins.retain(|origin| origin == "*" || origin.contains("://"));
-    // When all origins are allowed, ingress-nginx responds with `*`, for which browsers disallow credentials.
-    // This proxy echoes the request's origin instead, so it must disallow credentials explicitly.
+    origins.retain(|origin| origin == "*" || origin == "null" || origin.contains("://"));
+    // When all origins are allowed, the response has `*`, for which browsers disallow credentials.
     let is_for_all = origins.iter().any(|origin| origin == "*");
     Some(Cors {
         origins,
@@ -161,6 +160,7 @@ fn cors(of: &mut Annotations<'_>) -> Option<Cors> {
         exposed: joined(&words_or("cors-expose-headers", "")),
         allows_credentials: of.flag("cors-allow-credentials").unwrap_or(true) && !is_for_all,
         max_age_seconds: of.parse("cors-max-age").unwrap_or(CORS_MAX_AGE_SECONDS),
+        follows_nginx: true,
     })
 }
 

@@ -604,3 +604,33 @@ fn a_session_cookie_has_the_path_of_its_rule() {
         assert!(cookie.to_str().unwrap().contains(expect), "{cookie:?}");
     }
 }
+
+#[test]
+fn only_the_whole_name_counts_as_the_sign_in_parameter() {
+    for (query, is_added) in [("?rd=x", false), ("?a=1&rd=x", false), ("?board=1", true)] {
+        let url = format!("https://sso.io/{query}");
+        let plan =
+            plan(&[site("site", "a.io/", "a", &[("auth-url", "https://sso.io/"), ("auth-signin", &url)])]);
+        let server = rule(&plan, 80, "a.io/").unwrap().behavior.access.external.as_ref().unwrap();
+        assert_eq!(server.sign_in.as_ref() != Some(&url), is_added, "{query}");
+    }
+}
+
+#[test]
+fn cors_follows_ingress_nginx() {
+    for (allowed, asked, expect) in [
+        ("*", &[][..], Some("*")),
+        ("https://*.b.io", &[("origin", "https://x.b.io")], Some("https://x.b.io")),
+        ("https://*.b.io", &[("origin", "https://y.x.b.io")], None),
+        ("https://b.io, null", &[("origin", "null")], Some("null")),
+    ] {
+        let plan =
+            plan(&[site("site", "a.io/", "a", &[("enable-cors", "true"), ("cors-allow-origin", allowed)])]);
+        let (cors, asked) =
+            (rule(&plan, 80, "a.io/").unwrap().behavior.cors.as_ref().unwrap(), headers(asked));
+        let granted = cors.grant(&http::Method::GET, &asked);
+        assert_eq!(granted.get("access-control-allow-origin").map(|origin| origin.to_str().unwrap()), expect);
+        assert_eq!(granted.contains_key("access-control-allow-methods"), expect.is_some(), "{allowed}");
+        assert_eq!(cors.handles(&http::Method::OPTIONS, &asked), expect.is_some(), "{allowed}");
+    }
+}

@@ -1,13 +1,13 @@
 //! Apache's `$apr1$` password hash, the default of `htpasswd`. It is weak and supported only for existing
-//! password files.
+//! password files. The `$1$` hash of `crypt` differs only in its prefix.
 
 use md5::{Digest as _, Md5};
 
 const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /// Computes the part of the hash that follows the last `$`.
-pub(super) fn hash(password: &[u8], salt: &[u8]) -> String {
-    let mut start = [password, b"$apr1$", salt].concat();
+pub(super) fn hash(prefix: &str, password: &[u8], salt: &[u8]) -> String {
+    let mut start = [password, b"$", prefix.as_bytes(), b"$", salt].concat();
     start.extend(md5(&[password, salt, password].concat()).iter().cycle().take(password.len()));
     let mut bits = password.len();
     while bits > 0 {

@@ -83,9 +83,21 @@ fn fits(hash: &str, password: &[u8]) -> bool {
     if let Some(expected) = hash.strip_prefix("{SHA}") {
         return is(expected, BASE64_STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, password)));
     }
+    if let Some(encoded) = hash.strip_prefix("{SSHA}") {
+        let decoded = BASE64_STANDARD.decode(encoded).unwrap_or_default();
+        return decoded.split_at_checked(SHA1_FOR_LEGACY_USE_ONLY.output_len()).is_some_and(
+            |(expected, salt)| {
+                let found = digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password, salt].concat());
+                verify_slices_are_equal(expected, found.as_ref()).is_ok()
+            },
+        );
+    }
+    if let Some(expected) = hash.strip_prefix("{PLAIN}") {
+        return verify_slices_are_equal(expected.as_bytes(), password).is_ok();
+    }
     match hash.split('$').collect::<Vec<_>>()[..] {
-        ["", "apr1", salt, expected] if salt.len() <= 8 => {
-            is(expected, apr1::hash(password, salt.as_bytes()))
+        ["", prefix @ ("apr1" | "1"), salt, expected] if salt.len() <= 8 => {
+            is(expected, apr1::hash(prefix, password, salt.as_bytes()))
         }
         ["", "2a" | "2b" | "2y", cost, _] => {
             cost.parse().is_ok_and(|cost: u32| cost <= limits::BCRYPT_COST_MAX)
@@ -107,6 +119,9 @@ mod tests {
             ("$apr1$Ab3dEf7h$z3MB7zrzuEkVv1kLmv5jJ1", "secret"),
             ("$apr1$xy$ACfHb4RwPGboJZhrDkj0j.", long),
             ("{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ=", "secret"),
+            ("$1$abc$iCQ2D3nhptRYi27fDYv2s1", "secret"),
+            ("{SSHA}gVK8WC9YyFT1gMsQHTGCgT3sSv5zYWx0", "secret"),
+            ("{PLAIN}secret", "secret"),
             (&bcrypt, "secret"),
         ] {
             assert!(fits(hash, password.as_bytes()) && !fits(hash, b"Secret") && !fits(hash, b""), "{hash}");

@@ -81,6 +81,8 @@ impl Authenticator<'_> {
         for (name, value) in [
             ("host", host.as_str()),
             ("x-original-url", &url),
+            ("x-original-uri", &uri),
+            ("x-sent-from", "nginx-ingress-controller"),
             ("x-original-method", about.method.as_str()),
             ("x-auth-request-redirect", &uri),
         ] {

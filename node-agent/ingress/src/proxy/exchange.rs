@@ -14,7 +14,7 @@ use http_client::relay::Relay;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use routes::{
-    backends::Target, behavior::Behavior, cors, path::ACME_CHALLENGES, port::Listener, table::Rule,
+    backends::Target, behavior::Behavior, path::ACME_CHALLENGES, port::Listener, table::Rule,
     variables::Variables,
 };
 use tokio::time::{Instant, timeout, timeout_at};
@@ -93,13 +93,7 @@ impl Exchange<'_> {
     /// Returns a response that needs no backend, such as a redirect or a CORS preflight response.
     fn local_response(&self, head: &Parts) -> Option<Reply> {
         let (behavior, host) = (self.behavior, self.host.name.as_str());
-        let wants_tls = behavior.redirects_to_tls || behavior.always_redirects_to_tls && !self.claims_tls;
-        // Do not redirect ACME challenges: the CA uses plain HTTP because there is no certificate yet.
-        if !self.sender.is_secure && wants_tls && !head.uri.path().starts_with(ACME_CHALLENGES) {
-            let path = head.uri.path_and_query().map_or("/", PathAndQuery::as_str);
-            return Some(reply::redirect(308, &format!("https://{host}{path}")));
-        }
-        if behavior.cors.is_some() && cors::is_preflight(&head.method, &head.headers) {
+        if behavior.cors.as_ref().is_some_and(|cors| cors.handles(&head.method, &head.headers)) {
             return Some(reply::status(StatusCode::NO_CONTENT).map(|_| ReplyBody::text("")));
         }
         if let Some(redirect) = &behavior.redirect {
@@ -107,6 +101,12 @@ impl Exchange<'_> {
                 Some(location) => reply::redirect(redirect.code, &location),
                 None => reply::status(StatusCode::URI_TOO_LONG),
             });
+        }
+        let wants_tls = behavior.redirects_to_tls || behavior.always_redirects_to_tls && !self.claims_tls;
+        // Do not redirect ACME challenges: the CA uses plain HTTP because there is no certificate yet.
+        if !self.sender.is_secure && wants_tls && !head.uri.path().starts_with(ACME_CHALLENGES) {
+            let path = head.uri.path_and_query().map_or("/", PathAndQuery::as_str);
+            return Some(reply::redirect(308, &format!("https://{host}{path}")));
         }
         let body_max = behavior.body_max?;
         let length: u64 = head.headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()?;
@@ -137,11 +137,14 @@ impl Exchange<'_> {
             reply.headers_mut().insert(header::WWW_AUTHENTICATE, basic.challenge.clone());
             return Some(reply);
         }
-        let server = access.external.as_ref()?;
+        // The authentication server needs the client's credentials, even in headers that it replaces.
+        let external = access.external.as_ref().map(|server| (server, head.headers.clone()));
+        if access.basic.is_some() {
+            head.headers.remove(header::AUTHORIZATION);
+        }
+        let (server, mut sent) = external?;
         let is_given =
             |name: &str| server.response_headers.iter().any(|given| given.as_str().replace('_', "-") == name);
-        headers::remove_where(&mut head.headers, is_given);
-        let mut sent = head.headers.clone();
         if let Err(code) = headers::count_loop(&mut sent) {
             return Some(reply::status(code));
         }
@@ -151,6 +154,7 @@ impl Exchange<'_> {
         match verdict {
             guards::Verdict::Refused(reply) => Some(*reply),
             guards::Verdict::Admitted(auth_response) => {
+                headers::remove_where(&mut head.headers, is_given);
                 for name in &server.response_headers {
                     auth_response
                         .get_all(name)

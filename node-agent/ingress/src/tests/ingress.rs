@@ -156,7 +156,9 @@ async fn basic_authentication_fails_closed_without_its_secret() {
     assert_eq!(site.until("a.io/", 401).await.header("www-authenticate"), "Basic realm=\"Staff\"");
     let code = async |credentials: &str| {
         let encoded = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, credentials);
-        site.fetch(get("a.io/").header("authorization", format!("Basic {encoded}")), "").await.code
+        let got = site.fetch(get("a.io/").header("authorization", format!("Basic {encoded}")), "").await;
+        assert!(got.pod["authorization"].is_null(), "the pod must not receive the password");
+        got.code
     };
     for (credentials, expect) in
         [("ann:secret", 200), ("ann:secret", 200), ("ann:wrong", 401), ("bob:secret", 401), ("ann", 401)]
@@ -175,7 +177,7 @@ async fn external_authentication_controls_access() {
     let annotations = [
         ("auth-url", "http://sso.ns.svc.cluster.local/login"),
         ("auth-signin", "https://$host/start?rm=$request_method"),
-        ("auth-response-headers", "X-User, X-Group"),
+        ("auth-response-headers", "X-User, X-Group, Authorization"),
     ];
     site.ingress("web", "a.io/", "web", &annotations).await;
     assert_eq!(
@@ -183,6 +185,7 @@ async fn external_authentication_controls_access() {
         "https://a.io/start?rm=GET&rd=http://a.io%2Fx%3Fy%3D1"
     );
     assert_eq!(login.seen.lock()[0]["x-original-url"], "http://a.io/x?y=1");
+    assert_eq!(login.seen.lock()[0]["x-original-uri"], "/x?y=1");
     assert_eq!(site.fetch(get("a.io/").header("authorization", "bad"), "").await.code, 403);
     assert!(web.seen.lock().is_empty());
 
