@@ -51,8 +51,9 @@ pub struct Behavior {
     pub timeouts: Timeouts,
     /// The retry policy for requests that have already reached a backend.
     pub retry: Option<Retry>,
-    /// Whether to add an `X-Request-ID` to requests that have none.
-    pub adds_request_id: bool,
+    /// Whether nginx's defaults apply: add an `X-Request-ID`, refuse `TRACE`, hide the pod's `Server` header,
+    /// and repeat a failed idempotent request on other pods.
+    pub follows_nginx: bool,
     /// Whether to add an HSTS header (RFC 6797) to responses over TLS.
     pub adds_hsts: bool,
     /// Whether to write every request to the node's log.
@@ -66,6 +67,8 @@ pub struct Timeouts {
     pub connect: Duration,
     /// The timeout from the last byte sent to the backend until its response starts.
     pub response: Option<Duration>,
+    /// How long a backend may stop reading the request body, if that is longer than `response`.
+    pub upload: Option<Duration>,
     /// The timeout for a backend to continue a response that it has started.
     pub response_idle: Option<Duration>,
     /// The timeout for one attempt, including the full response.
@@ -77,7 +80,7 @@ pub struct Timeouts {
 impl Default for Timeouts {
     fn default() -> Self {
         let (connect, response) = (limits::CONNECT_TIMEOUT, Some(limits::RESPONSE_TIMEOUT));
-        Self { connect, response, response_idle: None, backend_request: None, request: None }
+        Self { connect, response, upload: None, response_idle: None, backend_request: None, request: None }
     }
 }
 

@@ -113,11 +113,12 @@ fn behavior(of: &mut Annotations<'_>) -> Behavior {
         buffers_requests: of.read("proxy-request-buffering", is_on).unwrap_or(true),
         timeouts: Timeouts {
             connect: of.read("proxy-connect-timeout", seconds).unwrap_or(usual.connect),
-            response: read_timeout.max(of.read("proxy-send-timeout", seconds)).or(usual.response),
+            response: read_timeout.or(usual.response),
+            upload: of.read("proxy-send-timeout", seconds).or(usual.response),
             response_idle: read_timeout,
             ..usual
         },
-        adds_request_id: true,
+        follows_nginx: true,
         adds_hsts: of.flag("hsts").unwrap_or(true),
         logs_access: of.flag("enable-access-log").unwrap_or_default(),
         ..Behavior::default()

@@ -110,6 +110,7 @@ fn annotations_are_applied_or_reported() {
         ("ssl-redirect", "False"),
         ("proxy-body-size", "8m"),
         ("proxy-read-timeout", "3600"),
+        ("proxy-send-timeout", "7200"),
         ("permanent-redirect", "https://example.com"),
         ("permanent-redirect-code", "308"),
         ("whitelist-source-range", "10.0.0.0/8, 192.0.2.1"),
@@ -125,7 +126,7 @@ fn annotations_are_applied_or_reported() {
     let plan = plan(&[site("site", "a.io/", "a", &annotations)]);
     let of = &rule(&plan, 80, "a.io/").unwrap().behavior;
     assert_eq!((of.refusal, of.redirects_to_tls, of.body_max), (None, false, Some(8 << 20)));
-    assert_eq!(of.timeouts.response, Some(Duration::from_secs(3600)));
+    assert_eq!([of.timeouts.response, of.timeouts.upload], [3600, 7200].map(Duration::from_secs).map(Some));
     assert_eq!(
         of.redirect,
         Some(Redirect { code: 308, to: RedirectTarget::Url("https://example.com".into()) })

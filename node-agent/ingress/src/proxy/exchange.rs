@@ -6,7 +6,7 @@ use std::{
 };
 
 use http::{
-    HeaderName, HeaderValue, Request, Response, StatusCode, header, request::Parts, uri::PathAndQuery,
+    HeaderName, HeaderValue, Method, Request, Response, StatusCode, header, request::Parts, uri::PathAndQuery,
 };
 use http_body::Body as _;
 use http_body_util::{BodyExt, Full};
@@ -65,6 +65,15 @@ impl Exchange<'_> {
         let access = &self.behavior.access;
         if let Some(code) = self.behavior.refusal {
             return reply::status(StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR));
+        }
+        if self.behavior.follows_nginx {
+            // The response to `TRACE` would reveal the headers that the proxy adds.
+            if head.method == Method::TRACE || head.method == Method::CONNECT {
+                return reply::status(StatusCode::METHOD_NOT_ALLOWED);
+            }
+            if head.headers.get_all(header::AUTHORIZATION).iter().count() > 1 {
+                return reply::status(StatusCode::BAD_REQUEST);
+            }
         }
         if !access.admits(self.sender.address) {
             return reply::status(StatusCode::FORBIDDEN);
@@ -218,6 +227,9 @@ impl Exchange<'_> {
             return Ok(backend_response.map(|_| ReplyBody::text("")));
         }
         headers::strip(backend_response.headers_mut());
+        if self.behavior.follows_nginx {
+            headers::hide_server(backend_response.headers_mut());
+        }
         headers::normalize_length(backend_response.status(), backend_response.headers_mut());
         *backend_response.version_mut() = http::Version::HTTP_11;
         let idle_timeout = self.behavior.timeouts.response_idle;
@@ -325,7 +337,8 @@ impl Exchange<'_> {
         let (timeouts, count) = (self.behavior.timeouts, target.backend.pods.len());
         let end = timeouts.request.map(|limit| self.started + limit);
         let mut tries =
-            RetryState::new(self.behavior.retry.as_ref(), request.method().is_idempotent(), count);
+            RetryState::new(self.behavior.retry.as_ref(), request.method().is_idempotent(), count)
+                .failing_over(self.behavior.follows_nginx);
         let others = target.backend.tries().cycle().filter(|pod| Some(*pod) != session || count == 1);
         for pod in session.into_iter().chain(others) {
             let spare = tries.may_repeat().then(|| try_clone(&request)).flatten();
@@ -374,6 +387,7 @@ impl Exchange<'_> {
             request,
             can_repeat
         ));
+        let mut progressed = Instant::now();
         loop {
             let (before, read_timeout) =
                 (progress(), self.behavior.timeouts.response.map(|limit| Instant::now() + limit));
@@ -383,7 +397,17 @@ impl Exchange<'_> {
             match timeout_at(until, &mut sent).await {
                 Ok(result) => return result.map_err(explained),
                 // Keep waiting despite the timeout, because the pod is still reading the request body.
-                Err(_) if Some(until) != deadline && progress() != before => {}
+                Err(_) if Some(until) != deadline && progress() != before => progressed = Instant::now(),
+                Err(_)
+                    if Some(until) != deadline
+                        && counter
+                            .as_ref()
+                            .is_some_and(|counter| !counter.is_complete.load(Ordering::Relaxed))
+                        && self
+                            .behavior
+                            .timeouts
+                            .upload
+                            .is_some_and(|limit| progressed.elapsed() < limit) => {}
                 Err(_) => return Err((upstream::Error::Timeout, None)),
             }
         }
@@ -409,6 +433,7 @@ fn try_clone(request: &Request<RequestBody>) -> Option<Box<Request<RequestBody>>
 fn failure(why: &upstream::Error, is_unseen: bool) -> (StatusCode, Outcome) {
     match why {
         upstream::Error::Timeout => (StatusCode::GATEWAY_TIMEOUT, Outcome::Timeout),
+        upstream::Error::ConnectTimeout => (StatusCode::GATEWAY_TIMEOUT, Outcome::Unreached),
         _ if is_unseen => (StatusCode::BAD_GATEWAY, Outcome::Unreached),
         upstream::Error::TooLong => (StatusCode::PAYLOAD_TOO_LARGE, Outcome::Broken),
         upstream::Error::Connect(_) | upstream::Error::Broken(_) => {

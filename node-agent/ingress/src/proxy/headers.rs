@@ -39,8 +39,20 @@ const PROXY_HEADER_PREFIXES: [&str; 3] = ["x-forwarded-", "x-original-", "ssl-cl
 pub fn upgrade_of(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocol = headers.get(header::UPGRADE)?;
     let name = protocol.to_str().ok()?.to_ascii_lowercase();
-    let wants_upgrade = connection_options(headers).any(|word| word.eq_ignore_ascii_case("upgrade"));
-    (wants_upgrade && !name.contains("h2") && !name.contains("http")).then(|| protocol.clone())
+    (!name.contains("h2") && !name.contains("http")).then(|| protocol.clone())
+}
+
+/// Whether the body has a transfer coding besides `chunked`. The pod would not learn that it must decode it.
+pub fn has_unknown_coding(headers: &HeaderMap) -> bool {
+    headers
+        .get_all(header::TRANSFER_ENCODING)
+        .iter()
+        .any(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"chunked"))
+}
+
+/// Removes the response headers that name the pod's software or that address nginx itself.
+pub fn hide_server(headers: &mut HeaderMap) {
+    remove_where(headers, |name| name == "server" || name.starts_with("x-accel-"));
 }
 
 /// Whether the request is a gRPC call.
@@ -97,6 +109,18 @@ pub fn remove_where(headers: &mut HeaderMap, is_picked: impl Fn(&str) -> bool) {
 /// Rewrites a client's headers for forwarding to a backend.
 pub fn forward(headers: &mut HeaderMap, client: &Sender, authority: &HeaderValue) {
     strip(headers);
+    // The proxy sends `100 Continue` itself.
+    headers.remove(header::EXPECT);
+    let claimed = [
+        (
+            const { HeaderName::from_static("x-original-forwarded-for") },
+            joined(headers, "x-forwarded-for", b", "),
+        ),
+        (
+            const { HeaderName::from_static("x-original-forwarded-host") },
+            joined(headers, "x-forwarded-host", b", "),
+        ),
+    ];
     remove_where(headers, |name| {
         PROXY_HEADERS.contains(&name) || PROXY_HEADER_PREFIXES.iter().any(|start| name.starts_with(start))
     });
@@ -115,7 +139,13 @@ pub fn forward(headers: &mut HeaderMap, client: &Sender, authority: &HeaderValue
     for (name, value) in seen {
         headers.insert(name, value.clone());
     }
-    join_cookies(headers);
+    headers.extend(claimed.into_iter().filter_map(|(name, value)| Some((name, value?))));
+    // HTTP/2 may send each cookie separately, but HTTP/1.1 servers expect a single header.
+    if headers.get_all(header::COOKIE).iter().count() > 1
+        && let Some(one) = joined(headers, "cookie", b"; ")
+    {
+        headers.insert(header::COOKIE, one);
+    }
 }
 
 /// Adds `X-Request-ID` unless the client or a preceding proxy has set it, as in ingress-nginx.
@@ -143,15 +173,10 @@ pub fn count_loop(headers: &mut HeaderMap) -> Result<(), StatusCode> {
     Ok(())
 }
 
-/// Joins `Cookie` headers. HTTP/2 may send each cookie separately, but HTTP/1.1 servers expect a single
-/// header.
-fn join_cookies(headers: &mut HeaderMap) {
-    let all = || headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes);
-    if all().count() > 1
-        && let Ok(one) = HeaderValue::from_bytes(&all().collect::<Vec<_>>().join(&b"; "[..]))
-    {
-        headers.insert(header::COOKIE, one);
-    }
+/// Joins the values of a header. Returns `None` if it is absent.
+fn joined(headers: &HeaderMap, name: &'static str, separator: &[u8]) -> Option<HeaderValue> {
+    let values: Vec<&[u8]> = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect();
+    if values.is_empty() { None } else { HeaderValue::from_bytes(&values.join(separator)).ok() }
 }
 
 #[cfg(test)]

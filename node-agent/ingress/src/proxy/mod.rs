@@ -139,6 +139,9 @@ impl Proxy {
         let Some(host) = target::normalize(&mut head) else {
             return self.no_route_reply(StatusCode::BAD_REQUEST, started);
         };
+        if headers::has_unknown_coding(&head.headers) {
+            return self.no_route_reply(StatusCode::NOT_IMPLEMENTED, started);
+        }
         let upgrade = headers::upgrade_of(&head.headers);
         // `X-Forwarded-Proto` is accepted from any client here. Forging it only skips that client's own
         // redirect to HTTPS.
@@ -153,7 +156,7 @@ impl Proxy {
         if let Some(path) = unmerged.filter(|_| behavior.rewrite.is_none() && behavior.redirect.is_none()) {
             target::restore_slashes(&mut head, &path, &host, &listener.table, rule);
         }
-        if behavior.adds_request_id {
+        if behavior.follows_nginx {
             headers::add_request_id(&mut head.headers);
         }
         let granted = behavior.cors.as_ref().map(|cors| cors.grant(&head.method, &head.headers));

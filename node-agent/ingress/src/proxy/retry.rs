@@ -25,6 +25,8 @@ pub enum Outcome {
 pub struct RetryState<'a> {
     policy: Option<&'a Retry>,
     is_idempotent: bool,
+    /// Whether another pod is also tried after the request has failed or timed out on one.
+    fails_over: bool,
     /// The number of other pods to try if a pod is unreachable.
     other_pods: usize,
     /// The number of retries so far.
@@ -34,20 +36,32 @@ pub struct RetryState<'a> {
 impl<'a> RetryState<'a> {
     /// Creates the state before the first attempt.
     pub fn new(policy: Option<&'a Retry>, is_idempotent: bool, pods: usize) -> Self {
-        Self { policy, is_idempotent, other_pods: pods.min(limits::TRIES_MAX).saturating_sub(1), repeated: 0 }
+        let other_pods = pods.min(limits::TRIES_MAX).saturating_sub(1);
+        Self { policy, is_idempotent, fails_over: false, other_pods, repeated: 0 }
+    }
+
+    /// Sets whether an idempotent request goes to another pod after a failure or a timeout, as in nginx.
+    pub fn failing_over(self, is_enabled: bool) -> Self {
+        Self { fails_over: is_enabled && self.is_idempotent, ..self }
     }
 
     /// Whether the request may be retried after it has reached a pod.
     pub fn may_repeat(&self) -> bool {
         // A pod may close a keep-alive connection just as a request is sent. HTTP allows retrying idempotent
         // requests.
-        self.repeated < self.policy.map_or(usize::from(self.is_idempotent), |policy| policy.attempts)
+        self.fails_over && self.other_pods > 0
+            || self.repeated < self.policy.map_or(usize::from(self.is_idempotent), |policy| policy.attempts)
     }
 
     /// Returns the delay before the next attempt, or `None` to stop retrying.
     pub fn next(&mut self, outcome: Outcome) -> Option<Duration> {
         if matches!(outcome, Outcome::Unreached) && self.other_pods > 0 {
             self.other_pods -= 1;
+            return Some(Duration::ZERO);
+        }
+        if matches!(outcome, Outcome::Broken | Outcome::Timeout) && self.fails_over && self.other_pods > 0 {
+            self.other_pods -= 1;
+            self.repeated += 1;
             return Some(Duration::ZERO);
         }
         let is_wanted = match outcome {
@@ -65,6 +79,21 @@ impl<'a> RetryState<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_ingress_tries_three_pods_for_an_idempotent_request() {
+        for (is_idempotent, pods, outcome, expect) in [
+            (true, 9, Outcome::Timeout, 2),
+            (true, 9, Outcome::Broken, 2),
+            (true, 1, Outcome::Timeout, 0),
+            (true, 1, Outcome::Broken, 1),
+            (true, 9, Outcome::Status(503), 0),
+            (false, 9, Outcome::Timeout, 0),
+        ] {
+            let mut tries = RetryState::new(None, is_idempotent, pods).failing_over(true);
+            assert_eq!(std::iter::from_fn(|| tries.next(outcome)).count(), expect, "{pods} {outcome:?}");
+        }
+    }
 
     #[test]
     fn retries_are_limited_by_safety_and_configuration() {

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use http::{HeaderValue, Uri, header, request::Parts};
+use http::{HeaderValue, Uri, Version, header, request::Parts};
 use routes::{
     path,
     table::{RequestHead, Rule, Table},
@@ -25,6 +25,9 @@ pub fn normalize(head: &mut Parts) -> Option<Host> {
         Some(authority) => HeaderValue::from_str(authority.as_str()).ok()?,
         None => written.cloned().unwrap_or(HeaderValue::from_static("")),
     };
+    if authority.is_empty() && head.version == Version::HTTP_11 {
+        return None;
+    }
     let name = host_name(authority.to_str().ok()?)?;
     match path::normalize(head.uri.path())? {
         Cow::Borrowed(_) if head.uri.authority().is_none() => {}
@@ -59,6 +62,7 @@ fn host_name(authority: &str) -> Option<String> {
     };
     let is_valid = match name.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
         Some(address) => address.parse::<std::net::Ipv6Addr>().is_ok(),
+        None if name == "." || name.contains("..") => false,
         None => name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)),
     };
     is_valid.then(|| name.trim_end_matches('.').to_ascii_lowercase())

@@ -70,10 +70,12 @@ async fn client_supplied_forwarding_headers_are_not_trusted() {
         "proxy",
     ];
     let request = forged.iter().fold(get("a.io/"), |request, name| request.header(*name, "forged"));
-    let seen = site
+    let mut seen = site
         .fetch(request.header("connection", "x-forwarded-for, upgrade").header("upgrade", "h2c"), "")
         .await
         .pod;
+    // As in ingress-nginx, this name marks the value as the client's claim.
+    assert_eq!(seen["x-original-forwarded-host"].take(), "forged");
     assert!(!seen.to_string().contains("forged"), "{seen}");
     let found = json!([
         seen["x-forwarded-for"],
@@ -136,7 +138,7 @@ async fn an_event_names_the_setting_that_opens_a_port_on_a_node() {
 }
 
 /// Sends a request line and headers as they are, and returns the status code.
-async fn raw_status(site: &Site, head: &[u8]) -> u16 {
+pub(super) async fn raw_status(site: &Site, head: &[u8]) -> u16 {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     let mut stream = tokio::net::TcpStream::connect(site.at(PLAIN)).await.unwrap();

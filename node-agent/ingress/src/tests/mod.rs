@@ -5,6 +5,7 @@ mod framing;
 mod http_routes;
 mod ingress;
 mod listeners;
+mod nginx;
 mod peers;
 mod pool;
 mod protocols;

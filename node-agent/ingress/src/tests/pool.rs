@@ -140,7 +140,8 @@ async fn raw_response(site: &Site) -> String {
 #[tokio::test]
 async fn an_upload_that_the_pod_never_reads_releases_its_connections() {
     const LENGTH: usize = 32 << 20;
-    let site = site_with_response(String::new(), &[("proxy-read-timeout", "1")]).await;
+    let site =
+        site_with_response(String::new(), &[("proxy-read-timeout", "1"), ("proxy-send-timeout", "1")]).await;
     site.until("a.io/", 504).await;
     let (mut from_proxy, mut to_proxy) = TcpStream::connect(site.at(PLAIN)).await.unwrap().into_split();
     let head = format!("POST / HTTP/1.1\r\nHost: a.io\r\nContent-Length: {LENGTH}\r\n\r\n");

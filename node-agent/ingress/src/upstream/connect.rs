@@ -58,9 +58,7 @@ impl<'a> Dialer<'a> {
             std::io::Result::Ok(Box::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))
         };
         let stream = tokio::time::timeout(self.timeout, connect).await;
-        stream
-            .map_err(|_| Error::Connect("connection timed out".into()))?
-            .map_err(|why| Error::Connect(why.to_string()))
+        stream.map_err(|_| Error::ConnectTimeout)?.map_err(|why| Error::Connect(why.to_string()))
     }
 
     fn config(&self, tls: &Arc<BackendTls>, protocol: Option<&[u8]>) -> ClientConfig {

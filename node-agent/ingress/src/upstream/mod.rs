@@ -46,6 +46,9 @@ pub enum Error {
     /// Connecting failed. Nothing was sent, so another pod can be tried.
     #[error("connecting: {0}")]
     Connect(String),
+    /// Connecting timed out. Nothing was sent.
+    #[error("connecting: connection timed out")]
+    ConnectTimeout,
     /// The connection failed during the request.
     #[error("{0}")]
     Broken(#[source] hyper::Error),
@@ -230,6 +233,8 @@ async fn connect(to: SocketAddr, by: Dialer<'_>) -> Result<Sender, Error> {
     let stream = TokioIo::new(deferred_reset::DeferredReset::new(by.dial(to, Some(b"http/1.1")).await?));
     let mut builder = http1::Builder::new();
     builder.max_buf_size(limits::HEAD_BYTES_MAX as usize).max_headers(limits::HEADERS_MAX);
+    // nginx does not fail a response because of a header such as `a[0]: 1`.
+    builder.ignore_invalid_headers_in_responses(true);
     let (sender, connection) = builder.handshake(stream).await.map_err(Error::Broken)?;
     let (in_use, dropped) = oneshot::channel::<Arc<Progress>>();
     tasks::detach("HTTP/1 backend connection", async move {
