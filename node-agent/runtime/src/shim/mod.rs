@@ -83,6 +83,8 @@ struct Shim {
     config: Config,
     cgroups: Layout,
     pause_pid: Option<i32>,
+    /// Whether the pause process has exited. No process can start in its PID namespace afterwards.
+    has_lost_pause: Cell<bool>,
     containers: RefCell<BTreeMap<String, Rc<Container>>>,
     /// Whether any container of the pod was ever given `CAP_SYS_PTRACE`. See [`enter`].
     has_tracer: Cell<bool>,
@@ -128,6 +130,7 @@ fn run(path: &Path, cgroups: Layout) -> Result<()> {
         cgroups,
         pause_pid,
         containers: RefCell::default(),
+        has_lost_pause: Cell::default(),
         has_tracer: Cell::default(),
         waiting: RefCell::default(),
         starting: Cell::default(),
@@ -224,7 +227,8 @@ impl Shim {
         let [hangup, interrupt, terminate] = &mut ignored;
         let mut is_halting = false;
         loop {
-            let is_finished = is_halting && self.waiting.borrow().is_empty();
+            // Exiting without a pause process makes the sandbox not ready, so that the agent replaces it.
+            let is_finished = (is_halting || self.has_lost_pause.get()) && self.waiting.borrow().is_empty();
             tokio::select! {
                 _ = exited.recv() => self.reap(),
                 _ = hangup.recv() => {}
@@ -248,6 +252,9 @@ impl Shim {
                 Ok(WaitStatus::StillAlive) | Err(_) => return,
                 Ok(_) => continue,
             };
+            if self.pause_pid == Some(pid) {
+                self.has_lost_pause.set(true);
+            }
             let waiting = self.waiting.borrow_mut().remove(&pid);
             if let Some(waiting) = waiting {
                 // The waiter may have been dropped.
@@ -315,7 +322,9 @@ impl Shim {
     }
 
     fn end_pause(&self) {
-        if let Some(pid) = self.pause_pid.and_then(rustix::process::Pid::from_raw) {
+        if let Some(pid) =
+            self.pause_pid.filter(|_| !self.has_lost_pause.get()).and_then(rustix::process::Pid::from_raw)
+        {
             // The process may have exited already.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         }

@@ -231,3 +231,23 @@ fn a_container_that_reopens_its_terminal_keeps_its_output() {
         node.wait_for_text(&node.path("logs/reopen/main/0.log"), "reopened").await;
     });
 }
+
+#[test]
+fn a_sandbox_without_its_pause_process_is_not_ready() {
+    on_a_node("nopause", async |node| {
+        let mut sandbox = node.pod("default");
+        sandbox.linux.as_mut().unwrap().security_context = None;
+        let pod = node.run_pod(&sandbox).await;
+        let request = proto::cri::PodSandboxStatusRequest { pod_sandbox_id: pod.clone(), verbose: true };
+        let status = node.runtime.pod_sandbox_status(request.clone()).await.unwrap().into_inner();
+        let details: serde_json::Value = serde_json::from_str(&status.info["info"]).unwrap();
+        let pause = rustix::process::Pid::from_raw(details["pausePid"].as_i64().unwrap() as i32).unwrap();
+        rustix::process::kill_process(pause, rustix::process::Signal::KILL).unwrap();
+        crate::support::until("the sandbox is not ready", async || {
+            let status = node.runtime.pod_sandbox_status(request.clone()).await.unwrap().into_inner();
+            status.status.unwrap().state() == proto::cri::PodSandboxState::SandboxNotready
+        })
+        .await;
+        node.remove_pod(&pod).await;
+    });
+}
