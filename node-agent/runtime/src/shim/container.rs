@@ -206,9 +206,15 @@ impl Shim {
         }
         let (id, bundle, cgroup) = (params.id.clone(), params.bundle.clone(), params.cgroup.clone());
         let log_offset = fs::metadata(&self.config.log).map_or(0, |log| log.len());
+        // The init process inherits this cgroup. Tracing libraries read the container ID from its path.
+        let inherited = self.cgroups.join_named(&cgroup, std::process::id());
         let created = self
             .create_mounted(params)
             .map_err(|error| mount_error::explain(error, &self.config.log, log_offset));
+        match inherited {
+            Ok(()) => self.cgroups.join_named(&self.config.cgroup, std::process::id())?,
+            Err(error) => tracing::warn!(error = error.chain(), "cannot use the name=systemd hierarchy"),
+        }
         if created.is_err() {
             mounts::unmount_below(&bundle)?;
             if let Err(error) = self.cgroups.remove(&cgroup) {

@@ -160,6 +160,15 @@ impl Layout {
         if joined { Ok(()) } else { Err(Error::State(format!("there is no cgroup {group:?}"))) }
     }
 
+    /// On v1, moves a process into a cgroup of the `name=systemd` hierarchy, which libcontainer ignores.
+    pub fn join_named(&self, group: &str, pid: u32) -> Result<()> {
+        let directory = self.directory("name=systemd", group).filter(|_| !self.is_unified());
+        let Some(directory) = directory else { return Ok(()) };
+        fs::create_dir_all(&directory).map_err(Error::file("creating cgroup", &directory))?;
+        let file = directory.join("cgroup.procs");
+        fs::write(&file, pid.to_string()).map_err(Error::file("moving a process into", file))
+    }
+
     /// Moves a process into a container's cgroup. `init` is a pidfd for the container's first process.
     ///
     /// On v2, a cgroup that delegates controllers to nested cgroups, as systemd and Docker arrange, cannot
@@ -606,5 +615,16 @@ mod tests {
             Layout::Unified(root.path().into()).update_container("/", &resources).unwrap();
             assert_eq!(fs::read_to_string(&file).unwrap(), expect);
         }
+    }
+
+    #[test]
+    fn only_v1_has_a_named_hierarchy_to_join() {
+        let root = tempfile::tempdir().unwrap();
+        let members = || fs::read_to_string(root.path().join("pod/c/cgroup.procs")).ok();
+        Layout::Unified(root.path().into()).join_named("/pod/c", 7).unwrap();
+        assert_eq!(members(), None);
+        let named = Layout::PerController([("name=systemd".to_string(), root.path().to_path_buf())].into());
+        named.join_named("/pod/c", 7).unwrap();
+        assert_eq!(members().as_deref(), Some("7"));
     }
 }
