@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use proto::cri::{ContainerConfig, ContainerEventType, LinuxContainerResources, Mount, NamespaceMode};
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 
 use super::record::{self, ContainerRecord};
 use super::sandbox::Sandbox;
@@ -42,6 +42,8 @@ pub struct Container {
     pub last_usage: Mutex<Option<(i64, u64)>>,
     /// The cached disk usage of the writable layer. Lock only on blocking threads.
     pub last_walk: Mutex<Option<Walk>>,
+    /// Set once the stop signal has been sent.
+    stop_signaled: OnceCell<()>,
 }
 
 impl Container {
@@ -80,6 +82,30 @@ impl Container {
 
     fn phase(&self) -> Option<Phase> {
         self.state.borrow().as_ref().map(|state| state.phase)
+    }
+
+    /// Fails unless the container has started and not exited.
+    pub fn check_running(&self) -> Result<()> {
+        if self.phase() != Some(Phase::Running) {
+            return Err(Error::State(format!("container {} is not running", self.id)));
+        }
+        Ok(())
+    }
+
+    /// Awaits `send` unless the stop signal was already sent, even by an earlier runtime. Many applications
+    /// abort their graceful shutdown on a second signal.
+    async fn signal_once(&self, send: impl Future<Output = Result<()>>) -> Result<()> {
+        let marker = self.directory.join("stop-signaled");
+        let first = async {
+            if !marker.exists() {
+                send.await?;
+                // A full disk must not prevent the stop.
+                let _ = std::fs::write(&marker, "");
+            }
+            Ok::<(), Error>(())
+        };
+        self.stop_signaled.get_or_try_init(|| first).await?;
+        Ok(())
     }
 
     async fn exited(&self) {
@@ -280,8 +306,8 @@ impl Runtime {
         let grace = Duration::from_secs(u64::try_from(timeout).unwrap_or(0));
         // A container that was never started cannot handle a stop signal.
         if !grace.is_zero() && container.phase() == Some(Phase::Running) {
-            let signal = container.record.stop_signal;
-            sandbox.shim.command(&Request::Kill { id: container.id.clone(), signal }).await?;
+            let stop = Request::Kill { id: container.id.clone(), signal: container.record.stop_signal };
+            container.signal_once(sandbox.shim.command(&stop)).await?;
             if tokio::time::timeout(grace, container.exited()).await.is_ok() {
                 return Ok(());
             }
@@ -313,8 +339,8 @@ impl Runtime {
             files::remove_all(&directory)
         })
         .await?;
-        self.publish_event(&container.id, &container.sandbox, ContainerEventType::ContainerDeletedEvent);
         self.containers.lock().remove(&container.id);
+        self.publish_event(&container.id, &container.sandbox, ContainerEventType::ContainerDeletedEvent);
         self.release_name(&container.name());
         Ok(())
     }
@@ -322,10 +348,10 @@ impl Runtime {
     /// Updates a container's resource limits.
     pub fn update_resources(&self, id: &str, resources: LinuxContainerResources) -> Result<()> {
         let container = self.container(id)?;
-        if container.phase() == Some(Phase::Exited) {
-            return Err(Error::State(format!("container {id} is not running")));
+        // A container that exits during a resize must not fail it.
+        if container.phase() != Some(Phase::Exited) {
+            self.cgroups.update_container(&container.record.cgroup, &resources)?;
         }
-        self.cgroups.update_container(&container.record.cgroup, &resources)?;
         let resources = spec::resources::updated(container.limits(), resources);
         record::save_resources(&container.directory, &resources)?;
         *container.resources.lock() = Some(resources);
@@ -342,9 +368,7 @@ impl Runtime {
         kill_on_disconnect: bool,
     ) -> Result<(Arc<Sandbox>, Exec)> {
         let container = self.container(id)?;
-        if container.phase() != Some(Phase::Running) {
-            return Err(Error::State(format!("container {id} is not running")));
-        }
+        container.check_running()?;
         let stored: spec::Stored = files::read_json(&container.directory.join("config.json"))?;
         let process = Box::new(stored.exec_process(command, tty)?);
         let params = Exec { id: container.id.clone(), process, tty, stdin, kill_on_disconnect };
@@ -446,6 +470,7 @@ pub fn container_of(
         resources: Mutex::default(),
         last_usage: Mutex::default(),
         last_walk: Mutex::default(),
+        stop_signaled: OnceCell::new(),
     }
 }
 
@@ -502,5 +527,26 @@ mod tests {
         }
         assert!(stop_signal("SIGNONSENSE").is_err());
         assert!(stop_signal("SIGRTMAX+1").is_err());
+    }
+
+    #[tokio::test]
+    async fn the_stop_signal_is_delivered_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let load = || {
+            container_of(
+                "c".into(),
+                "s".into(),
+                Default::default(),
+                Default::default(),
+                directory.path().into(),
+            )
+        };
+        let refused = || std::future::ready(Err(Error::Shim("refused".into())));
+        let container = load();
+        assert!(container.signal_once(refused()).await.is_err());
+        assert!(container.signal_once(refused()).await.is_err(), "a failure is retried");
+        container.signal_once(std::future::ready(Ok(()))).await.unwrap();
+        container.signal_once(refused()).await.unwrap();
+        load().signal_once(refused()).await.unwrap();
     }
 }

@@ -105,6 +105,7 @@ impl Runtime {
         // running, it reports the correct state later.
         let state = files::read_json(&state_path).unwrap_or_else(|_| State {
             exit_code: UNKNOWN_EXIT_CODE,
+            is_lost: true,
             ..State::new(id.clone(), Phase::Exited, 0)
         });
         container.state.send_replace(Some(state));
@@ -185,6 +186,7 @@ impl Runtime {
             if state.phase != Phase::Exited {
                 state.phase = Phase::Exited;
                 state.exit_code = UNKNOWN_EXIT_CODE;
+                state.is_lost = true;
                 state.finished_ns = now_ns();
                 if let Err(error) = files::update_json(&path, &state) {
                     tracing::error!(

@@ -218,6 +218,8 @@ impl RuntimeService for Service {
         request: Request<ReopenContainerLogRequest>,
     ) -> Reply<ReopenContainerLogResponse> {
         let container = self.runtime.container(&request.into_inner().container_id)?;
+        // The error makes the agent undo the rotation. An empty file would hide the last output.
+        container.check_running()?;
         let sandbox = self.runtime.sandbox(&container.sandbox)?;
         sandbox.shim.command(&ShimRequest::ReopenLog { id: container.id.clone() }).await?;
         ok(ReopenContainerLogResponse {})
@@ -234,7 +236,7 @@ impl RuntimeService for Service {
         let request = request.into_inner();
         let container = self.runtime.container(&request.container_id)?;
         // Fail now if the container is not running, instead of when the client connects.
-        container.pid()?;
+        container.check_running()?;
         let session = Session::Exec {
             container: container.id.clone(),
             command: request.cmd,
@@ -249,7 +251,7 @@ impl RuntimeService for Service {
     async fn attach(&self, request: Request<AttachRequest>) -> Reply<AttachResponse> {
         let request = request.into_inner();
         let container = self.runtime.container(&request.container_id)?;
-        container.pid()?;
+        container.check_running()?;
         let session = Session::Attach {
             container: container.id.clone(),
             tty: request.tty,

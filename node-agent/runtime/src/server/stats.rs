@@ -153,7 +153,12 @@ fn memory(timestamp: i64, usage: &Usage) -> MemoryUsage {
 fn network(timestamp: i64, shim: u32) -> NetworkUsage {
     let table = fs::read_to_string(format!("/proc/{shim}/net/dev")).unwrap_or_default();
     let interfaces = interfaces(&table);
-    NetworkUsage { timestamp, default_interface: interfaces.first().cloned(), interfaces }
+    NetworkUsage { timestamp, default_interface: default_interface(&interfaces).cloned(), interfaces }
+}
+
+/// Prefers `eth0`, because kernel modules add devices such as `tunl0` to every network namespace.
+fn default_interface(all: &[NetworkInterfaceUsage]) -> Option<&NetworkInterfaceUsage> {
+    all.iter().find(|interface| interface.name == "eth0").or(all.first())
 }
 
 fn interfaces(table: &str) -> Vec<NetworkInterfaceUsage> {
@@ -198,5 +203,12 @@ mod tests {
         let numbers =
             [one.rx_bytes, one.rx_errors, one.tx_bytes, one.tx_errors].map(|field| field.unwrap().value);
         assert_eq!(numbers, [1500, 1, 900, 2]);
+    }
+
+    #[test]
+    fn the_default_interface_is_eth0_if_it_exists() {
+        for (table, expected) in [("tunl0: 0\neth0: 1", "eth0"), ("net1: 0\nnet2: 1", "net1")] {
+            assert_eq!(default_interface(&interfaces(table)).unwrap().name, expected);
+        }
     }
 }

@@ -144,10 +144,12 @@ impl Container {
 
     /// Returns the `info` map of a verbose status.
     pub fn details(&self) -> HashMap<String, String> {
+        let spec = crate::sys::files::read_json::<serde_json::Value>(&self.directory.join("config.json"));
         let state = self.state.borrow();
         let pid = state.as_ref().map_or(0, |state| state.pid);
         let details = serde_json::json!({
             "pid": pid, "cgroup": self.record.cgroup, "directory": self.directory,
+            "sandboxID": self.sandbox, "runtimeSpec": spec.ok(),
         });
         HashMap::from([("info".to_string(), details.to_string())])
     }
@@ -165,8 +167,9 @@ impl Container {
 fn reason(state: &State) -> &'static str {
     match (state.exit_code, state.oom_killed) {
         _ if state.start_error.is_some() => "StartError",
-        (0, _) => "Completed",
+        _ if state.is_lost => "Unknown",
         (_, true) => "OOMKilled",
+        (0, false) => "Completed",
         (_, false) => "Error",
     }
 }
@@ -211,5 +214,23 @@ impl Runtime {
         };
         // The last subscriber may have just disconnected.
         let _ = self.events.send(event);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn termination_reasons_match_containerd() {
+        for (exit_code, oom_killed, is_lost, expected) in [
+            (0, false, false, "Completed"),
+            (0, true, false, "OOMKilled"),
+            (255, false, false, "Error"),
+            (255, false, true, "Unknown"),
+        ] {
+            let state = State { exit_code, oom_killed, is_lost, ..State::new("c".into(), Phase::Exited, 0) };
+            assert_eq!(reason(&state), expected);
+        }
     }
 }

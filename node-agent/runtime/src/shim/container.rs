@@ -376,7 +376,7 @@ impl Shim {
     async fn follow(self: Rc<Self>, container: Rc<Container>, outcome: Stream, exit: oneshot::Receiver<i32>) {
         let (exit_code, start_error) = self.run(&container, outcome, exit).await;
         let finished_ns = now_ns();
-        let oom_killed = exit_code != 0 && self.cgroups.was_oom_killed(&container.params.cgroup);
+        let oom_killed = self.cgroups.was_oom_killed(&container.params.cgroup);
         // In a shared PID namespace, other processes can outlive the init process.
         self.cgroups.kill(&container.params.cgroup);
         if let Err(error) = self.cgroups.lift_quota(&container.params.cgroup) {

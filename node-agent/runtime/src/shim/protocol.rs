@@ -219,6 +219,9 @@ pub struct State {
     pub exit_code: i32,
     /// Whether any of the container's processes was OOM-killed.
     pub oom_killed: bool,
+    /// Whether the exit was not observed, because the shim died or the machine restarted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_lost: bool,
     /// The error, if the container's command could not be started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_error: Option<String>,
@@ -235,6 +238,7 @@ impl State {
             finished_ns: 0,
             exit_code: 0,
             oom_killed: false,
+            is_lost: false,
             start_error: None,
         }
     }

@@ -19,7 +19,8 @@ pub fn optional(limits: &LinuxContainerResources) -> LinuxContainerResources {
     }
 }
 
-/// Merges an update into a container's limits. Zero or empty fields keep their previous values.
+/// Merges an update into a container's limits. Zero or empty fields keep their previous values. The OOM
+/// score cannot change.
 pub fn updated(before: LinuxContainerResources, update: LinuxContainerResources) -> LinuxContainerResources {
     fn newer<T: Default + PartialEq>(before: T, update: T) -> T {
         if update == T::default() { before } else { update }
@@ -29,7 +30,7 @@ pub fn updated(before: LinuxContainerResources, update: LinuxContainerResources)
         cpu_quota: newer(before.cpu_quota, update.cpu_quota),
         cpu_shares: newer(before.cpu_shares, update.cpu_shares),
         memory_limit_in_bytes: newer(before.memory_limit_in_bytes, update.memory_limit_in_bytes),
-        oom_score_adj: newer(before.oom_score_adj, update.oom_score_adj),
+        oom_score_adj: before.oom_score_adj,
         cpuset_cpus: newer(before.cpuset_cpus, update.cpuset_cpus),
         cpuset_mems: newer(before.cpuset_mems, update.cpuset_mems),
         hugepage_limits: newer(before.hugepage_limits, update.hugepage_limits),

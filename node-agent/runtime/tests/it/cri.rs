@@ -70,13 +70,14 @@ fn the_container_lifecycle_works_through_cri() {
 
         std::fs::rename(&log, log.with_extension("1")).unwrap();
         let reopen = ReopenContainerLogRequest { container_id: id.clone() };
-        node.runtime.reopen_container_log(reopen).await.unwrap();
+        node.runtime.reopen_container_log(reopen.clone()).await.unwrap();
 
         node.stop_container(&id, 10).await;
         let status = node.status(&id).await;
         assert_eq!((status.exit_code, status.reason.as_str()), (7, "Error"), "asked first, not killed");
         assert!(status.finished_at >= status.started_at && status.started_at > status.created_at);
         assert!(node.wait_for_text(&log, "bye").await.lines().count() == 1, "the rotated log is left alone");
+        assert!(node.runtime.reopen_container_log(reopen).await.is_err(), "the container has exited");
 
         let remove = RemoveContainerRequest { container_id: id.clone() };
         node.runtime.remove_container(remove.clone()).await.unwrap();
