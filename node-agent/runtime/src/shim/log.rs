@@ -7,7 +7,7 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 
 use crate::error::{Error, Result};
@@ -52,6 +52,9 @@ impl Log {
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
             let (line, complete) = piece.strip_suffix(b"\n").map_or((piece, false), |line| (line, true));
             unfinished.extend_from_slice(line);
+            if complete {
+                unfinished.pop_if(|last| *last == b'\r');
+            }
             while unfinished.len() > LOG_LINE_BYTES_MAX {
                 let rest = unfinished.split_off(LOG_LINE_BYTES_MAX);
                 format(&mut text, now, source, 'P', unfinished);
@@ -105,7 +108,13 @@ fn open(path: &PathBuf) -> Result<File> {
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent).map_err(Error::file("creating", parent))?;
     }
-    File::options().create(true).read(true).append(true).open(path).map_err(Error::file("opening log", path))
+    File::options()
+        .create(true)
+        .read(true)
+        .append(true)
+        .mode(0o640)
+        .open(path)
+        .map_err(Error::file("opening log", path))
 }
 
 fn format(text: &mut Vec<u8>, now: &str, source: Source, tag: char, line: &[u8]) {
@@ -138,6 +147,7 @@ mod tests {
     fn lines_are_written_when_they_are_complete() {
         check(&[b"one\ntw", b"o\n"], "T stdout F one\nT stdout F two\n");
         check(&[b"\n\n"], "T stdout F \nT stdout F \n");
+        check(&[b"a\r\nb\r", b"\nc\rd\n"], "T stdout F a\nT stdout F b\nT stdout F c\rd\n");
         check(&[b"no end"], "T stdout P no end\n");
     }
 
@@ -169,6 +179,7 @@ mod tests {
         log.add(Source::Stderr, b"a\n", "T");
         std::fs::rename(&path, directory.path().join("0.log.1")).unwrap();
         log.reopen().unwrap();
+        assert_eq!(std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o7, 0);
         log.add(Source::Stderr, b"b\n", "T");
         assert_eq!(std::fs::read_to_string(path).unwrap(), "T stderr F b\n");
     }
