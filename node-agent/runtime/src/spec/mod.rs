@@ -157,7 +157,7 @@ impl Request<'_> {
             .set_env(Some(self.environment()))
             .set_cwd(self.working_directory().into())
             .set_rlimits(None)
-            .set_no_new_privileges(Some(security.no_new_privs && !security.privileged))
+            .set_no_new_privileges(Some(security.no_new_privs))
             .set_apparmor_profile(self.apparmor.map(String::from))
             .set_selinux_label(self.selinux.map(|labels| labels.process.to_string()));
         Ok(process)
@@ -273,7 +273,8 @@ impl Stored {
         }
         self.process.set_args(Some(arguments.to_vec())).set_terminal(Some(tty));
         let environment = self.process.env_mut().get_or_insert_default();
-        if tty && !environment.iter().any(|entry| entry.starts_with("TERM=")) {
+        if tty {
+            environment.retain(|entry| !entry.starts_with("TERM="));
             environment.push("TERM=xterm".into());
         }
         Ok(self.process)
@@ -450,7 +451,8 @@ mod tests {
     #[test]
     fn an_exec_does_not_depend_on_the_stored_seccomp_profile() {
         let document = json!({
-            "process": {"args": ["sh"], "env": [], "cwd": "/", "user": {"uid": 7, "gid": 8}}, "hostname": null,
+            "process": {"args": ["sh"], "env": ["TERM=dumb"], "cwd": "/", "user": {"uid": 7, "gid": 8}},
+            "hostname": null,
             "linux": {"resources": {}, "seccomp": {"defaultAction": "SCMP_ACT_LOG", "architectures": ["NEW"]}},
         });
         let expected = json!({

@@ -66,7 +66,7 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Mount>> {
     for requested in &config.mounts {
         all.push(host_mount(requested)?);
     }
-    for requested in config.devices.iter().filter(|requested| !is_in_dev(requested)) {
+    for requested in requested_devices(config).iter().filter(|requested| !is_in_dev(requested)) {
         device_node(&requested.host_path, container_path(requested))?;
         all.push(bind(container_path(requested), source(&requested.host_path)?, &["bind", "rprivate", "rw"]));
     }
@@ -117,7 +117,7 @@ fn host_mount(requested: &cri::Mount) -> Result<Mount> {
     }
     if requested.image.is_some() {
         // The shim mounts the image at `host_path` before it creates the container.
-        let options = ["bind", "rprivate", "ro", "noexec", "nosuid", "nodev"];
+        let options = ["bind", "rprivate", "ro", "nosuid", "nodev"];
         return Ok(bind(requested.container_path.trim_end_matches('/'), &requested.host_path, &options));
     }
     let source = source(&requested.host_path)?;
@@ -156,12 +156,35 @@ pub fn devices(config: &ContainerConfig, privileged: bool) -> Result<Vec<LinuxDe
     if privileged {
         host_devices(Path::new("/dev"), 0, &mut all);
     }
-    for requested in config.devices.iter().filter(|requested| is_in_dev(requested)) {
+    for requested in requested_devices(config).iter().filter(|requested| is_in_dev(requested)) {
         let node = device_node(&requested.host_path, container_path(requested))?;
         all.retain(|other: &LinuxDevice| other.path() != node.path());
         all.push(node);
     }
     Ok(all)
+}
+
+/// Returns the requested devices, with each directory, such as `/dev/dri`, replaced by the devices below it.
+fn requested_devices(config: &ContainerConfig) -> Vec<Device> {
+    let mut all = Vec::new();
+    for requested in &config.devices {
+        let directory = Path::new(&requested.host_path);
+        if !directory.is_dir() {
+            all.push(requested.clone());
+            continue;
+        }
+        let mut nodes = Vec::new();
+        host_devices(directory, 0, &mut nodes);
+        for relative in nodes.iter().filter_map(|node| node.path().strip_prefix(directory).ok()) {
+            let below = |parent: &str| Path::new(parent).join(relative).to_string_lossy().into_owned();
+            all.push(Device {
+                host_path: below(&requested.host_path),
+                container_path: below(container_path(requested)),
+                permissions: requested.permissions.clone(),
+            });
+        }
+    }
+    all
 }
 
 fn container_path(requested: &Device) -> &str {
@@ -228,11 +251,44 @@ pub fn device_rules(config: &ContainerConfig, privileged: bool) -> Vec<LinuxDevi
     if privileged {
         return all;
     }
-    for requested in &config.devices {
+    for requested in &requested_devices(config) {
         if let Ok(node) = device_node(&requested.host_path, &requested.host_path) {
             let access = if requested.permissions.is_empty() { "rwm" } else { &requested.permissions };
             all.push(device_rule(&node, access));
         }
     }
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_stands_for_its_devices() {
+        let directory =
+            Device { host_path: "/dev".into(), container_path: "/dev/host".into(), permissions: "r".into() };
+        let config = ContainerConfig { devices: vec![directory], ..Default::default() };
+        assert!(
+            devices(&config, false).unwrap().iter().any(|node| node.path() == Path::new("/dev/host/null"))
+        );
+        assert!(
+            device_rules(&config, false)
+                .iter()
+                .any(|rule| (rule.major(), rule.minor()) == (Some(1), Some(3)))
+        );
+    }
+
+    #[test]
+    fn binaries_in_an_image_volume_can_run() {
+        let volume = cri::Mount {
+            container_path: "/tools".into(),
+            image: Some(cri::ImageSpec::default()),
+            ..Default::default()
+        };
+        assert_eq!(
+            host_mount(&volume).unwrap().options().clone().unwrap(),
+            ["bind", "rprivate", "ro", "nosuid", "nodev"]
+        );
+    }
 }

@@ -46,7 +46,7 @@ impl<'a> Account<'a> {
 
     /// Returns the fields of this account's line in `/etc/passwd` or `/etc/group`.
     fn entry(self, file: &str) -> Option<Vec<&str>> {
-        file.lines().map(|line| line.split(':').collect::<Vec<_>>()).find(|fields| match self {
+        entries(file).find(|fields| match self {
             Self::Id(id) => number(fields, 2) == Some(id),
             Self::Name(name) => fields.first() == Some(&name),
         })
@@ -105,11 +105,17 @@ impl Accounts {
     }
 
     fn groups_of(&self, login: &str) -> Vec<i64> {
-        let lines = self.group.lines().map(|line| line.split(':').collect::<Vec<_>>());
+        // As in containerd, the group that is named after the user is not a supplementary group.
+        let lines = entries(&self.group).filter(|fields| fields.first() != Some(&login));
         let member =
             |fields: &Vec<&str>| fields.get(3).is_some_and(|list| list.split(',').any(|name| name == login));
         lines.filter(member).filter_map(|fields| number(&fields, 2)).collect()
     }
+}
+
+/// Splits `/etc/passwd` or `/etc/group` into fields. Like glibc, skips comments and indentation.
+fn entries(file: &str) -> impl Iterator<Item = Vec<&str>> {
+    file.lines().map(str::trim).filter(|line| !line.starts_with('#')).map(|line| line.split(':').collect())
 }
 
 fn number(fields: &[&str], position: usize) -> Option<i64> {
@@ -277,5 +283,12 @@ mod tests {
         };
         let user = resolve(security, "root").unwrap();
         assert_eq!((user.uid, user.gid, user.groups), (1000, 7, vec![7, 42]));
+    }
+
+    #[test]
+    fn comments_and_the_group_named_after_the_user_grant_nothing() {
+        let group = "#wheel:x:10:app\napp:x:11:app\n  audio:x:12:app \n".into();
+        let user = Accounts { group, ..accounts() }.resolve(&Default::default(), "app").unwrap();
+        assert_eq!(user.groups, [12, 1001]);
     }
 }
