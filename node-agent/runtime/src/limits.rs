@@ -37,6 +37,9 @@ pub const ATTACH_TAIL_BYTES: usize = 4 << 20;
 /// replies to its pings queue behind megabytes of output. Suffices for a client that reads 6 kB/s.
 pub const HEARTBEAT_INTERVAL_BYTES: usize = 256 << 10;
 
+/// Time between unsolicited WebSocket pongs while kubectl's pings are queued behind unread input.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Maximum bytes of a stream that are read or written at once. A batch wakes every process on its way to the
 /// client, which costs more than copying it. Batches contain only data that is already available.
 pub const STREAM_BATCH_BYTES_MAX: usize = 128 << 10;

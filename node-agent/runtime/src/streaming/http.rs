@@ -21,7 +21,8 @@ use super::{Backend, Session, portforward, remotecommand, websocket};
 use crate::limits::{WEBSOCKET_MESSAGE_BYTES_MAX, WEBSOCKET_READ_BYTES};
 
 /// Stream protocols for exec and attach over SPDY.
-const REMOTE_COMMAND_SPDY: &[&str] = &["v4.channel.k8s.io"];
+const REMOTE_COMMAND_SPDY: &[&str] =
+    &["v4.channel.k8s.io", "v3.channel.k8s.io", "v2.channel.k8s.io", "channel.k8s.io"];
 /// The subprotocol that tunnels SPDY over WebSocket, for port forwarding.
 const TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
 /// Stream protocols for port-forward over SPDY.
@@ -54,7 +55,7 @@ impl Transport {
         }
     }
 
-    /// Returns the supported protocols for a session, in order of preference.
+    /// Returns the supported protocols for a session, newest first.
     fn all(is_websocket: bool, is_port_forward: bool) -> Vec<Self> {
         let channels =
             |protocols: &[Protocol]| protocols.iter().copied().map(Self::Channels).collect::<Vec<_>>();
@@ -129,7 +130,10 @@ fn choose(headers: &HeaderMap, name: &HeaderName, supported: &[Transport]) -> Op
     if offered.is_empty() {
         offered.push("");
     }
-    supported.iter().find(|transport| offered.contains(&transport.name())).copied()
+    let find = |name: &&str| supported.iter().find(|transport| transport.name() == *name).copied();
+    // kube-apiserver handles these two itself, so their position in the offer does not matter.
+    let preferred = ["v5.channel.k8s.io", TUNNEL].into_iter().filter(|name| offered.contains(name));
+    preferred.chain(offered.iter().copied()).find_map(|name| find(&name))
 }
 
 fn accept(headers: &HeaderMap, is_websocket: bool, header: HeaderName, protocol: &'static str) -> Reply {
@@ -183,7 +187,7 @@ async fn run(backend: Arc<dyn Backend>, session: Session, upgraded: OnUpgrade, t
                 .await;
         }
         (session, Transport::Spdy(_) | Transport::Tunnel) => {
-            return remotecommand::serve_spdy(&*backend, session, upgraded).await;
+            return remotecommand::serve_spdy(&*backend, session, upgraded, transport.name()).await;
         }
     }
     http_client::relay::close(&mut upgraded).await;
@@ -195,4 +199,24 @@ async fn websocket_of<S: http_client::Stream>(upgraded: S) -> WebSocketStream<S>
         .max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX))
         .max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
     WebSocketStream::from_raw_socket(upgraded, Role::Server, Some(config)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_order_of_the_offer_decides() {
+        for (is_websocket, offer, expected) in [
+            (true, "other, base64.channel.k8s.io, v4.channel.k8s.io", "base64.channel.k8s.io"),
+            (true, "v4.channel.k8s.io, v5.channel.k8s.io", "v5.channel.k8s.io"),
+            (false, "v5.channel.k8s.io, v4.channel.k8s.io", "v4.channel.k8s.io"),
+            (false, "v2.channel.k8s.io, channel.k8s.io", "v2.channel.k8s.io"),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(STREAM_PROTOCOL, HeaderValue::from_static(offer));
+            let chosen = choose(&headers, &STREAM_PROTOCOL, &Transport::all(is_websocket, false));
+            assert_eq!(chosen.map(Transport::name), Some(expected));
+        }
+    }
 }

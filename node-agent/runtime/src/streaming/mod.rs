@@ -15,7 +15,7 @@
 //!
 //! | session | `Upgrade: websocket`, subprotocol | `Upgrade: SPDY/3.1`, stream protocol |
 //! |---|---|---|
-//! | exec, attach | all of `channels` | `v4.channel.k8s.io` |
+//! | exec, attach | all of `channels` | `channel.k8s.io`, and its versions 2 to 4 |
 //! | port-forward | `SPDY/3.1+portforward.k8s.io`: SPDY in binary messages; or channels, for the ports named in the call to CRI | `portforward.k8s.io` |
 //!
 //! # Implementation

@@ -10,6 +10,7 @@
 //! | end of a channel (v5 only): the channel's number follows | 255 | end of the stream |
 
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use bytes::Bytes;
@@ -27,7 +28,8 @@ use super::channels::{Protocol, close};
 use super::{Backend, Session, spdy};
 use crate::error::{Error, Result};
 use crate::limits::{
-    HEARTBEAT_INTERVAL_BYTES, STREAM_CREATION_TIMEOUT, STREAM_FRAME_BYTES_MAX, WEBSOCKET_OUTPUT_BYTES_MAX,
+    HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL_BYTES, STREAM_CREATION_TIMEOUT, STREAM_FRAME_BYTES_MAX,
+    WEBSOCKET_OUTPUT_BYTES_MAX,
 };
 use crate::shim::protocol::{Frame, Kind, Request, receive_frame, send_frame};
 
@@ -127,15 +129,18 @@ fn outcome_of(frame: Option<&[u8]>) -> Bytes {
 
 #[derive(Deserialize)]
 struct Size {
-    #[serde(rename = "Width", default)]
+    #[serde(rename = "Width", alias = "width", default)]
     width: u16,
-    #[serde(rename = "Height", default)]
+    #[serde(rename = "Height", alias = "height", default)]
     height: u16,
 }
 
-/// Converts a resize message to a shim frame. Returns `None` if it is invalid.
+/// Converts a resize message to a shim frame. A message can hold several sizes, of which the last valid one
+/// counts.
 fn resize(message: &[u8]) -> Option<Frame> {
-    let size: Size = api::json::from_slice(message).ok()?;
+    let objects = message.split_inclusive(|byte| *byte == b'}');
+    let sizes = objects.filter_map(|object| -> Option<Size> { api::json::from_slice(object).ok() });
+    let size = sizes.rev().find(|size| size.width > 0 && size.height > 0)?;
     let [w1, w0] = size.width.to_be_bytes();
     let [h1, h0] = size.height.to_be_bytes();
     Some((Kind::Resize, Bytes::copy_from_slice(&[w1, w0, h1, h0])))
@@ -146,7 +151,11 @@ fn encode_outcome(protocol: Protocol, outcome: Bytes) -> Option<Bytes> {
     if protocol.outcome_is_status {
         return Some(outcome);
     }
-    let status: serde_json::Value = api::json::from_slice(&outcome).ok()?;
+    failure_text(&outcome)
+}
+
+fn failure_text(outcome: &[u8]) -> Option<Bytes> {
+    let status: serde_json::Value = api::json::from_slice(outcome).ok()?;
     let message = status.get("message")?.as_str()?.to_string();
     Some(message.into())
 }
@@ -180,8 +189,9 @@ pub async fn serve_websocket<S>(
             return close(&mut to_client).await;
         }
     };
-    let outward = websocket_output(reader, &mut to_client, channels, protocol);
-    let inward = websocket_input(&mut from_client, writer, protocol);
+    let is_input_blocked = AtomicBool::new(false);
+    let outward = websocket_output(reader, &mut to_client, channels, protocol, &is_input_blocked);
+    let inward = websocket_input(&mut from_client, writer, protocol, &is_input_blocked);
     let input = tokio::select! {
         () = outward => Ok(()),
         input = inward => input,
@@ -209,10 +219,13 @@ async fn websocket_output<K>(
     to_client: &mut K,
     channels: Channels,
     protocol: Protocol,
+    is_input_blocked: &AtomicBool,
 ) where
     K: futures::Sink<Message> + Unpin,
 {
     let mut bytes_since_heartbeat = 0;
+    let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
+    heartbeats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         // Only kubectl needs heartbeats, and it always uses the newest subprotocol.
         if protocol.can_half_close && bytes_since_heartbeat >= HEARTBEAT_INTERVAL_BYTES {
@@ -224,9 +237,19 @@ async fn websocket_output<K>(
         let mut next = pin!(receive_frame(&mut reader));
         let frame = match futures::poll!(&mut next) {
             Poll::Ready(frame) => frame,
-            Poll::Pending => match to_client.flush().await {
-                Ok(()) => next.await,
-                Err(_) => return,
+            Poll::Pending => loop {
+                if to_client.flush().await.is_err() {
+                    return;
+                }
+                tokio::select! {
+                    frame = &mut next => break frame,
+                    _ = heartbeats.tick(), if protocol.can_half_close => {}
+                }
+                if is_input_blocked.load(Ordering::Relaxed)
+                    && to_client.feed(Message::Pong(Bytes::new())).await.is_err()
+                {
+                    return;
+                }
             },
         };
         match frame.unwrap_or_default() {
@@ -253,6 +276,7 @@ async fn websocket_input<T>(
     from_client: &mut T,
     mut writer: OwnedWriteHalf,
     protocol: Protocol,
+    is_input_blocked: &AtomicBool,
 ) -> std::result::Result<(), CapacityError>
 where
     T: futures::Stream<Item = std::result::Result<Message, tokio_tungstenite::tungstenite::Error>> + Unpin,
@@ -264,6 +288,7 @@ where
             _ => return Ok(()),
         };
         let Some((channel, bytes)) = protocol.read(message) else { continue };
+        is_input_blocked.store(true, Ordering::Relaxed);
         let sent = match channel {
             STDIN => send_input(&mut writer, &bytes).await,
             RESIZE => match resize(&bytes) {
@@ -275,6 +300,7 @@ where
             }
             _ => Ok(()),
         };
+        is_input_blocked.store(false, Ordering::Relaxed);
         if sent.is_err() {
             // The process no longer accepts input but may still write output, so keep the session open.
             while let Some(Ok(_)) = from_client.next().await {}
@@ -346,11 +372,15 @@ pub async fn serve_spdy(
     backend: &dyn Backend,
     session: Session,
     io: impl AsyncRead + AsyncWrite + Send + 'static,
+    protocol: &str,
 ) {
+    // Version 3 added the resize stream, and version 4 the `Status` object.
+    let has_status = protocol == "v4.channel.k8s.io";
+    let can_resize = has_status || protocol == "v3.channel.k8s.io";
     let (mut incoming, driver) = spdy::connect(io);
     let work = async {
         let channels = Channels::of(&session);
-        let wanted = channels.spdy_streams();
+        let wanted = Channels { tty: channels.tty && can_resize, ..channels }.spdy_streams();
         let collected =
             tokio::time::timeout(STREAM_CREATION_TIMEOUT, SpdyStreams::collect(&mut incoming, &wanted)).await;
         let Ok(Some(mut streams)) = collected else { return };
@@ -358,7 +388,8 @@ pub async fn serve_spdy(
             Ok(stream) => spdy_copy(stream, &mut streams, channels).await,
             Err(error) => failure(&error.chain()),
         };
-        if let Some(error) = &mut streams.error {
+        let outcome = if has_status { Some(outcome) } else { failure_text(&outcome) };
+        if let (Some(error), Some(outcome)) = (&mut streams.error, outcome) {
             error.write(outcome).await;
         }
         for stream in [streams.stdout, streams.stderr, streams.stdin, streams.resize, streams.error]
@@ -466,8 +497,14 @@ mod tests {
         });
         let mut socket = WebSocketStream::from_raw_socket(io, Role::Server, None).await;
         let channels = Channels { tty: false, stdin: false, stdout: true, stderr: false };
-        let output =
-            websocket_output(reader, &mut socket, channels, super::super::channels::REMOTE_COMMAND[0]);
+        let is_blocked = AtomicBool::new(false);
+        let output = websocket_output(
+            reader,
+            &mut socket,
+            channels,
+            super::super::channels::REMOTE_COMMAND[0],
+            &is_blocked,
+        );
         assert!(futures::FutureExt::now_or_never(output).is_none());
         drop(socket);
         assert_eq!(writes, [b"\x82\x02\x01x".repeat(3)]);
@@ -478,5 +515,22 @@ mod tests {
         let (kind, payload) = resize(br#"{"Width":80,"Height":24}"#).unwrap();
         assert_eq!((kind, &payload[..]), (Kind::Resize, &[0, 80, 0, 24][..]));
         assert!(resize(b"nonsense").is_none());
+        let several = br#"{"Width":1,"Height":1} {"width":80,"height":24} {"Width":0,"Height":0}"#;
+        assert_eq!(resize(several).unwrap().1, payload);
+    }
+
+    #[tokio::test]
+    async fn kubectl_gets_a_pong_while_its_input_is_unread() {
+        use tokio_tungstenite::tungstenite::protocol::Role;
+        let ((_shim, reader), (near, far)) = (tokio::io::duplex(64), tokio::io::duplex(64));
+        let mut server = WebSocketStream::from_raw_socket(far, Role::Server, None).await;
+        let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+        let channels = Channels { tty: false, stdin: true, stdout: true, stderr: false };
+        let (protocol, is_blocked) = (super::super::channels::REMOTE_COMMAND[0], AtomicBool::new(true));
+        let output = websocket_output(reader, &mut server, channels, protocol, &is_blocked);
+        tokio::select! {
+            _ = tokio::time::timeout(HEARTBEAT_INTERVAL * 2, output) => panic!("no pong was sent"),
+            message = client.next() => assert!(message.unwrap().unwrap().is_pong()),
+        }
     }
 }
