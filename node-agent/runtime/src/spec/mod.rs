@@ -192,6 +192,8 @@ impl Request<'_> {
                 None => all.push(entry),
             }
         }
+        // An entry without a value unsets its variable.
+        all.retain(|entry| entry.contains('='));
         all
     }
 
@@ -530,5 +532,19 @@ mod tests {
             labelled.map(|mount| mount["destination"].clone()).collect::<Vec<_>>(),
             ["/dev", "/dev/pts"]
         );
+    }
+
+    #[test]
+    fn an_image_can_unset_a_variable() {
+        let request = Request {
+            config: &ContainerConfig::default(),
+            image: &Defaults { env: strings(&["HOSTNAME", "OTHER"]), ..Default::default() },
+            user: &User::default(),
+            rootfs: Path::new("/rootfs"),
+            apparmor: None,
+            selinux: None,
+            sandbox_context: &sandbox_context(),
+        };
+        assert_eq!(request.environment(), [DEFAULT_PATH, "HOME=/"]);
     }
 }
