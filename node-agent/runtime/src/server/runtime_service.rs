@@ -209,7 +209,10 @@ impl RuntimeService for Service {
         let request = request.into_inner();
         let sandbox = self.runtime.sandbox(&request.pod_sandbox_id)?;
         let group = sandbox.record.lock().cgroup.clone();
-        self.runtime.cgroups.update(&group, &required(request.resources, "limits")?)?;
+        let limits = required(request.resources, "limits")?;
+        self.runtime
+            .cgroups
+            .update(&group, &crate::spec::resources::with_overhead(limits, request.overhead.as_ref()))?;
         ok(UpdatePodSandboxResourcesResponse {})
     }
 

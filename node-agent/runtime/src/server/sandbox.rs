@@ -504,7 +504,8 @@ fn prepare(sandbox: &Sandbox, cgroups: &crate::sys::cgroup::Layout, command: &[S
     cgroups.create(&group)?;
     let linux = config.linux.clone().unwrap_or_default();
     if let Some(resources) = &linux.resources {
-        cgroups.update(&group, resources)?;
+        cgroups
+            .update(&group, &spec::resources::with_overhead(resources.clone(), linux.overhead.as_ref()))?;
     }
     let options = namespace_options(config);
     let plan = Plan {

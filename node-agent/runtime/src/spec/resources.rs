@@ -42,6 +42,24 @@ pub fn updated(before: LinuxContainerResources, update: LinuxContainerResources)
     }
 }
 
+/// Adds a RuntimeClass's overhead to the limits of a pod. An unlimited resource stays unlimited.
+pub fn with_overhead(
+    mut limits: LinuxContainerResources,
+    overhead: Option<&LinuxContainerResources>,
+) -> LinuxContainerResources {
+    let Some(overhead) = overhead else { return limits };
+    for (limit, more) in [
+        (&mut limits.cpu_shares, overhead.cpu_shares),
+        (&mut limits.cpu_quota, overhead.cpu_quota),
+        (&mut limits.memory_limit_in_bytes, overhead.memory_limit_in_bytes),
+    ] {
+        if *limit > 0 {
+            *limit = limit.saturating_add(more.max(0));
+        }
+    }
+    limits
+}
+
 /// Returns the `resources` section of the OCI spec. The shim sets the OOM score separately, because
 /// libcontainer fails on hosts that do not allow lowering it.
 pub fn document(config: &ContainerConfig, privileged: bool) -> LinuxResources {
@@ -101,5 +119,15 @@ mod tests {
             ..LinuxContainerResources::default()
         };
         assert_eq!(updated(on("0-3", 4096), on("1", 0)), on("1", 4096));
+    }
+
+    #[test]
+    fn overhead_raises_only_the_limits_that_exist() {
+        let of = |cpu_quota, memory_limit_in_bytes| LinuxContainerResources {
+            cpu_quota,
+            memory_limit_in_bytes,
+            ..LinuxContainerResources::default()
+        };
+        assert_eq!(with_overhead(of(0, 100), Some(&of(5, 20))), of(0, 120));
     }
 }
