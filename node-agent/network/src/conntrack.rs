@@ -69,35 +69,31 @@ pub struct Flow {
     pub endpoint: SocketAddr,
 }
 
-/// Sets the kernel's limits to suit a node. The sysctls exist only after a rule has loaded the conntrack
+/// Raises the kernel's limits to suit a node. The sysctls exist only after a rule has loaded the conntrack
 /// module, and a container may not write all of them.
 #[cfg(feature = "proxy")]
-pub(crate) fn set_limits() {
+pub(crate) fn raise_limits() {
     let cpus = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
-    for name in ["tcp_timeout_close_wait", "tcp_timeout_established", "max", "buckets"] {
+    for (name, minimum) in minimums(cpus) {
         let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
         let current = std::fs::read_to_string(&path).ok().and_then(|text| text.trim().parse::<u64>().ok());
-        if let Some(value) = current.and_then(|current| new_limit(name, current, cpus))
-            && let Err(error) = std::fs::write(&path, value.to_string())
+        if current.is_some_and(|current| current < minimum)
+            && let Err(error) = std::fs::write(&path, minimum.to_string())
         {
-            tracing::warn!(%path, value, %error, "cannot change a connection tracking limit");
+            tracing::warn!(%path, minimum, %error, "cannot raise a connection tracking limit");
         }
     }
 }
 
-/// Returns the new value of a sysctl, or `None` if the current one is sufficient or the operator chose it.
+/// Returns the minimum of each sysctl. The hash table grows with the capacity, so that lookups stay fast.
 #[cfg(feature = "proxy")]
-fn new_limit(name: &str, current: u64, cpus: u64) -> Option<u64> {
-    const KERNEL_ESTABLISHED_S: u64 = 5 * 86_400;
-    let minimum = match name {
-        "tcp_timeout_established" => {
-            return (current == KERNEL_ESTABLISHED_S).then_some(limits::CONNTRACK_ESTABLISHED_S);
-        }
-        "tcp_timeout_close_wait" => limits::CONNTRACK_CLOSE_WAIT_S_MIN,
-        "buckets" => table_capacity(cpus) / 4,
-        _ => table_capacity(cpus),
-    };
-    (current < minimum).then_some(minimum)
+fn minimums(cpus: u64) -> [(&'static str, u64); 3] {
+    let capacity = table_capacity(cpus);
+    [
+        ("tcp_timeout_close_wait", limits::CONNTRACK_CLOSE_WAIT_S_MIN),
+        ("max", capacity),
+        ("buckets", capacity / 4),
+    ]
 }
 
 #[cfg(feature = "proxy")]
@@ -281,18 +277,6 @@ mod tests {
     #[test]
     fn the_table_scales_with_the_cpus() {
         assert_eq!([1, 16, 128].map(super::table_capacity), [131_072, 524_288, 1_048_576]);
-    }
-
-    #[test]
-    fn only_insufficient_or_default_limits_change() {
-        for (name, current, expect) in [
-            ("max", 4096, Some(131_072)),
-            ("max", 262_144, None),
-            ("buckets", 4096, Some(32_768)),
-            ("tcp_timeout_established", 432_000, Some(86_400)),
-            ("tcp_timeout_established", 600_000, None),
-        ] {
-            assert_eq!(super::new_limit(name, current, 1), expect, "{name} {current}");
-        }
+        assert!(super::minimums(16).contains(&("buckets", 131_072)));
     }
 }

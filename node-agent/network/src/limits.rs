@@ -131,11 +131,6 @@ pub const CNI_SHORT_TIMEOUT: Duration = Duration::from_secs(10);
 #[cfg(feature = "proxy")]
 pub const CONNTRACK_CLOSE_WAIT_S_MIN: u64 = 3600;
 
-/// How long an idle TCP connection is tracked, as in kube-proxy. With the kernel's default of five days,
-/// abandoned connections can fill the table.
-#[cfg(feature = "proxy")]
-pub const CONNTRACK_ESTABLISHED_S: u64 = 86_400;
-
 /// Minimum capacity of the conntrack table, as in kube-proxy. The kernel's default depends on the machine's
 /// memory, and can be a few thousand.
 #[cfg(feature = "proxy")]

@@ -219,7 +219,7 @@ impl Proxy {
                 continue;
             }
             if let Some(applied) = &applied {
-                first_load.call_once(conntrack::set_limits);
+                first_load.call_once(conntrack::raise_limits);
                 self.health.loaded(self.options.family());
                 self.delete_stale_flows(&applied.desired, &mut cleaned).await;
                 self.delete_unreachable_flows(&applied.desired, reachable, &mut avoided).await;
