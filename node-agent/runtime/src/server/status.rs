@@ -40,7 +40,8 @@ impl Sandbox {
     /// Returns the sandbox's CRI status.
     pub fn status(&self) -> PodSandboxStatus {
         let record = self.record.lock().clone();
-        let mut addresses = record.addresses.iter().map(ToString::to_string);
+        // The addresses of a stopped sandbox may belong to another pod by now.
+        let mut addresses = record.addresses.iter().filter(|_| !record.stopped).map(ToString::to_string);
         let network = PodSandboxNetworkStatus {
             ip: addresses.next().unwrap_or_default(),
             additional_ips: addresses.map(|ip| PodIp { ip }).collect(),

@@ -134,6 +134,10 @@ fn a_lost_shim_is_reported_and_cleaned_up() {
         rustix::process::kill_process(shim, rustix::process::Signal::KILL).unwrap();
         let status = node.wait_exited(&id).await;
         assert_eq!(status.exit_code, 255, "nobody knows how it ended");
+        assert_eq!(status.reason, "Unknown");
+        let stop = proto::cri::StopPodSandboxRequest { pod_sandbox_id: pod.into() };
+        node.runtime.stop_pod_sandbox(stop).await.unwrap();
+        assert_eq!(node.addresses(pod).await, "");
     });
 }
 
