@@ -54,7 +54,16 @@ pub const IMAGE_RECHECK: Duration = Duration::from_secs(5);
 pub const PULL_ERROR_SHOWN: Duration = Duration::from_secs(2);
 /// Retry delay after a container could not be configured or created.
 pub const START_RETRY: Duration = Duration::from_secs(5);
-/// Backoff for volume setup and sandbox creation.
+/// Backoff for sandbox creation. The maximum is upstream's fixed interval.
+pub const SANDBOX_RETRY: Policy = SETUP_RETRY.up_to(Duration::from_secs(10));
+/// Retry delay after the runtime failed to stop or remove something, or while its network is not ready.
+pub const RUNTIME_RETRY: Policy = Policy::exact(Duration::from_secs(1), Duration::from_secs(1));
+/// Failed stops of a terminating pod's containers after which its sandbox is stopped, which kills them. More
+/// than one, so that a restart of the runtime does not end the grace period.
+pub const KILL_ATTEMPTS: u32 = 3;
+/// Minimum seconds between the stop signal and SIGKILL, as upstream.
+pub const SIGNAL_GRACE_S_MIN: i64 = 2;
+/// Backoff for volume setup, resizes and teardown.
 pub const SETUP_RETRY: Policy = Policy::exact(Duration::from_millis(500), Duration::from_secs(60));
 /// Resync interval of a pod, independent of events.
 pub const POD_RESYNC: Duration = Duration::from_secs(60);
@@ -102,16 +111,16 @@ pub const STATUS_HOLD: Duration = Duration::from_millis(500);
 /// How long Events are buffered for batching. A starting pod whose image is already present emits three
 /// Events within this time.
 pub const EVENT_LINGER: Duration = Duration::from_millis(250);
-/// Initial backoff for deleting a terminated pod from the API.
-pub const DELETE_RETRY: Duration = Duration::from_secs(1);
-/// Maximum backoff for deleting a terminated pod from the API. Short, because a StatefulSet cannot create the
+/// Backoff for deleting a terminated pod from the API. Short, because a StatefulSet cannot create the
 /// replacement pod until the deletion succeeds.
-pub const DELETE_RETRY_MAX: Duration = Duration::from_secs(10);
+pub const DELETE_RETRY: Policy = Policy::exact(Duration::from_secs(1), Duration::from_secs(10));
 
 /// Maximum bytes in a termination message, as upstream.
 pub const TERMINATION_MESSAGE_BYTES_MAX: usize = 4_096;
 /// Maximum bytes in a termination message taken from the log, as upstream.
 pub const TERMINATION_LOG_BYTES_MAX: usize = 2_048;
+/// Bytes read from the end of the log for that message. Runtimes split lines at 16 KiB, and add a prefix.
+pub const TERMINATION_LOG_READ_BYTES: usize = 64 << 10;
 /// Maximum lines in a termination message taken from the log, as upstream.
 pub const TERMINATION_LOG_LINES_MAX: usize = 80;
 

@@ -24,6 +24,8 @@ pub const RESOURCES: &str = "io.kontiki.container.resources";
 /// Annotation: comma-separated IDs of the container's image volumes, which marks those images as in use.
 /// Kontiki-specific.
 pub const VOLUME_IMAGES: &str = "io.kontiki.container.volumeImages";
+/// Annotation: the preStop hook as JSON, used when the Pod object is no longer available.
+pub const PRE_STOP: &str = "io.kubernetes.container.preStopHandler";
 /// Annotation: the pod's grace period in seconds, used when the Pod object is no longer available.
 pub const GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
 /// Annotation: how many times all of the pod's containers had been restarted together when this container was

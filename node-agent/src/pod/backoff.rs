@@ -1,105 +1,114 @@
-//! Back-off.
-//!
-//! Exponential backoff per key: 10 s, 20 s, ... 300 s. Resets after twice the maximum delay passes without a
-//! failure. Matches client-go's `flowcontrol.Backoff`, so the delays are familiar to users.
+//! Back-off: when a pod's actions are due, and how long a container waits before it restarts. The caller
+//! supplies the time.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Container;
 use retry::Policy;
 
+use super::plan::Key;
 use crate::{limits, sys::clock::after};
 
-/// Tracks consecutive failures and backoff delays by key. The caller supplies the time.
-#[derive(Clone, Debug)]
-pub struct Retries {
-    backoff: Policy,
-    entries: HashMap<String, Entry>,
-}
+/// The earliest time of each delayed action, and its consecutive failures.
+#[derive(Clone, Debug, Default)]
+pub struct Schedule(BTreeMap<Key, (Option<Timestamp>, u32)>);
 
-#[derive(Clone, Copy, Debug)]
-struct Entry {
-    failures: u32,
-    updated: Timestamp,
-}
+impl Schedule {
+    /// Returns when the action is due, if a time is set.
+    pub fn at(&self, key: &Key) -> Option<Timestamp> {
+        self.0.get(key)?.0
+    }
 
-impl Default for Retries {
-    /// The backoff of container restarts and image pulls.
-    fn default() -> Self {
-        Self::new(limits::RESTART_BACKOFF)
+    /// Returns how many times in a row the action has failed.
+    pub fn failures(&self, key: &Key) -> u32 {
+        self.0.get(key).map_or(0, |(_, failures)| *failures)
+    }
+
+    /// Sets or unsets the time, and keeps the number of failures.
+    pub fn set(&mut self, key: Key, at: Option<Timestamp>) {
+        self.0.entry(key).or_default().0 = at;
+    }
+
+    /// Records a failure, and delays the action accordingly.
+    pub fn fail(&mut self, key: Key, backoff: Policy, now: Timestamp) {
+        let failures = self.failures(&key).saturating_add(1);
+        self.0.insert(key, (Some(after(now, backoff.delay(failures))), failures));
+    }
+
+    /// Forgets the action's time and failures.
+    pub fn clear(&mut self, key: &Key) {
+        self.0.remove(key);
+    }
+
+    /// Makes all delayed actions due. A backward clock jump would otherwise delay them by the size of the jump.
+    pub fn end_waits(&mut self, now: Timestamp) {
+        self.0.values_mut().filter_map(|(at, _)| at.as_mut()).for_each(|at| *at = now);
+    }
+
+    pub(super) fn retain(&mut self, keeps: impl Fn(&Key) -> bool) {
+        self.0.retain(|key, _| keeps(key));
     }
 }
 
-impl Retries {
-    /// Creates an empty table. `backoff` must have no jitter, because each delay is computed more than once.
-    pub fn new(backoff: Policy) -> Self {
-        Self { backoff, entries: HashMap::new() }
+/// A container's restart backoff: none, 10 s, 20 s, ... 300 s. It starts over when the container has run for
+/// ten minutes, and when its image or resources change.
+#[derive(Clone, Debug, Default)]
+pub struct Restarts {
+    count: u32,
+    restarted_at: Timestamp,
+    definition: String,
+}
+
+impl Restarts {
+    /// Returns the delay that follows an exit at `ended`.
+    pub fn delay(&self, container: &Container, ended: Timestamp) -> Option<Duration> {
+        let is_recent = ended <= after(self.restarted_at, limits::RESTART_BACKOFF.max() * 2);
+        let applies = self.count > 0 && is_recent && self.definition == definition(container);
+        applies.then(|| limits::RESTART_BACKOFF.delay(self.count))
     }
 
-    /// Returns the time at which the backoff for a failure at time `event` expires, or `None` if there is no
-    /// backoff.
-    pub fn until(&self, key: &str, event: Timestamp) -> Option<Timestamp> {
-        let entry = self.entries.get(key)?;
-        if self.is_stale(entry, event) {
-            None
-        } else {
-            Some(after(event, self.backoff.delay(entry.failures)))
-        }
+    /// Records the restart that follows an exit at `ended`.
+    pub fn record(&mut self, container: &Container, ended: Timestamp, now: Timestamp) {
+        let count = self.delay(container, ended).map_or(1, |_| self.count.saturating_add(1));
+        *self = Self { count, restarted_at: now, definition: definition(container) };
     }
+}
 
-    /// Returns the current delay, for use in messages.
-    pub fn delay(&self, key: &str) -> Duration {
-        self.backoff.delay(self.entries.get(key).map_or(1, |entry| entry.failures))
-    }
-
-    /// Records a retry of the failure that occurred at time `event`, which increases the next delay.
-    pub fn next(&mut self, key: &str, event: Timestamp) {
-        let failures = match self.entries.get(key) {
-            Some(entry) if !self.is_stale(entry, event) => entry.failures.saturating_add(1),
-            _ => 1,
-        };
-        self.entries.insert(key.to_owned(), Entry { failures, updated: event });
-    }
-
-    /// Resets the backoff for `key`.
-    pub fn reset(&mut self, key: &str) {
-        self.entries.remove(key);
-    }
-
-    fn is_stale(&self, entry: &Entry, event: Timestamp) -> bool {
-        event > after(entry.updated, self.backoff.max() * 2)
-    }
+fn definition(container: &Container) -> String {
+    format!("{:?} {:?}", container.image, container.resources)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, Retries, Timestamp, after};
+    use super::{Container, Duration, Restarts, Timestamp, after};
 
     fn at(seconds: u64) -> Timestamp {
         after(Timestamp::UNIX_EPOCH, Duration::from_secs(seconds))
     }
 
     #[test]
-    fn the_first_retry_is_immediate_then_backoff_doubles() {
-        let mut backoff = Retries::default();
-        assert_eq!(backoff.until("web", at(0)), None);
+    fn the_first_restart_is_immediate_then_backoff_doubles() {
+        let (mut restarts, web) = (Restarts::default(), Container::default());
         let mut waits = Vec::new();
-        for _ in 0..7 {
-            backoff.next("web", at(0));
-            waits.push(backoff.delay("web").as_secs());
+        for _ in 0..8 {
+            waits.push(restarts.delay(&web, at(0)).unwrap_or_default().as_secs());
+            restarts.record(&web, at(0), at(0));
         }
-        assert_eq!(waits, [10, 20, 40, 80, 160, 300, 300]);
-        assert_eq!(backoff.until("web", at(5)), Some(at(305)));
+        assert_eq!(waits, [0, 10, 20, 40, 80, 160, 300, 300]);
     }
 
     #[test]
-    fn backoff_resets_after_ten_minutes() {
-        let mut backoff = Retries::default();
-        backoff.next("web", at(0));
-        backoff.next("web", at(0));
-        assert_eq!(backoff.until("web", at(600)), Some(at(620)));
-        assert_eq!(backoff.until("web", at(601)), None);
-        backoff.next("web", at(601));
-        assert_eq!(backoff.delay("web").as_secs(), 10);
+    fn backoff_resets_ten_minutes_after_the_restart_or_with_a_new_definition() {
+        let (mut restarts, web) = (Restarts::default(), Container::default());
+        restarts.record(&web, at(0), at(0));
+        restarts.record(&web, at(0), at(300));
+        assert_eq!(restarts.delay(&web, at(900)), Some(Duration::from_secs(20)));
+        assert_eq!(restarts.delay(&web, at(901)), None);
+        assert_eq!(restarts.delay(&Container { image: Some("new".into()), ..web.clone() }, at(301)), None);
+        let resized = Container { resources: Some(Default::default()), ..web.clone() };
+        assert_eq!(restarts.delay(&resized, at(301)), None);
+        restarts.record(&web, at(901), at(901));
+        assert_eq!(restarts.delay(&web, at(902)), Some(Duration::from_secs(10)));
     }
 }

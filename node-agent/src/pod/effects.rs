@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
-    cgroup, error::TearDownError, hosts, qos_cgroups, sandbox as sandbox_config, start, worker::Outcome,
+    cgroup, error::TearDownError, hosts, plan::Outcome, qos_cgroups, sandbox as sandbox_config, start,
 };
 use crate::{
     cri::{self, v1},
@@ -99,7 +99,16 @@ pub(super) async fn sandbox(shared: Arc<Shared>, pod: Arc<Pod>, attempt: u32) ->
     if let Err(why) = Box::pin(dra::prepare::prepare(&shared, &pod)).await {
         return Outcome::Unprepared(why);
     }
-    Outcome::Sandbox(create_sandbox(&shared, &pod, attempt).await)
+    let outcome = create_sandbox(&shared, &pod, attempt).await;
+    // Ask only after a failure, which saves each pod a call.
+    if outcome.is_err()
+        && !spec::host_network(&pod)
+        && let Ok(status) = shared.runtime.status().await
+        && let Some(network) = status.conditions.iter().find(|c| c.r#type == "NetworkReady" && !c.status)
+    {
+        return Outcome::NetworkNotReady(format!("{}: {}", network.reason, network.message));
+    }
+    Outcome::Sandbox(outcome)
 }
 
 async fn create_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result<()> {
@@ -153,8 +162,7 @@ fn supports_users(handlers: &[v1::RuntimeHandler], name: &str) -> bool {
 
 /// Stops a sandbox.
 pub(super) async fn stop_sandbox(shared: Arc<Shared>, id: String) -> Outcome {
-    let outcome = shared.runtime.stop_sandbox(&id).await;
-    Outcome::StoppedSandbox(id, outcome)
+    Outcome::StoppedSandbox(shared.runtime.stop_sandbox(&id).await)
 }
 
 /// Removes a sandbox.

@@ -8,9 +8,6 @@ use tracing::info;
 use super::{events::Events, hook};
 use crate::{cri, limits, shared::Shared, spec};
 
-/// Extra seconds granted when the grace period ends before the stop signal, as upstream.
-const AFTER_HOOK_S: i64 = 2;
-
 /// The parameters for stopping a container.
 pub struct Kill {
     /// State shared by all workers.
@@ -45,7 +42,7 @@ impl Kill {
         if !self.waits_for.is_empty() {
             left_s = within(left_s, self.wait_for_turn()).await.1;
         }
-        self.shared.runtime.stop_container(&self.id, left_s).await
+        self.shared.runtime.stop_container(&self.id, left_s.max(limits::SIGNAL_GRACE_S_MIN)).await
     }
 
     async fn wait_for_turn(&self) {
@@ -88,5 +85,5 @@ async fn within<T>(grace_s: i64, step: impl Future<Output = T>) -> (Option<T>, i
     let begun = tokio::time::Instant::now();
     let result = tokio::time::timeout(Duration::from_secs(u64::try_from(grace_s).unwrap_or(0)), step).await;
     let used = i64::try_from(begun.elapsed().as_secs()).unwrap_or(grace_s);
-    (result.ok(), (grace_s - used).max(AFTER_HOOK_S))
+    (result.ok(), (grace_s - used).max(0))
 }

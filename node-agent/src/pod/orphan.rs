@@ -3,15 +3,15 @@
 //! Pods that exist in the runtime but not in the API are stopped and removed once the pod list has synced.
 //! Only their CRI labels and annotations are available.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use client::{Informer, error::chain};
 use futures::future::join_all;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::effects;
+use super::{effects, hook};
 use crate::{
     cri::{self, Selector, labels, v1},
     limits, log_archive,
@@ -21,22 +21,28 @@ use crate::{
 
 /// Removes an orphaned pod. Called again later if it fails.
 pub async fn remove(shared: Arc<Shared>, uid: String) {
-    match remove_all(&shared, &uid, i64::MAX).await {
+    match remove_all(&shared, &uid, limits::GRACE_S_MIN).await {
         Ok(()) => info!(uid, "removed an orphaned pod"),
         Err(e) => warn!(uid, error = %e, "cannot remove an orphaned pod"),
     }
 }
 
-/// Stops a pod that has no worker within `grace_s_max` seconds, and removes its containers, sandboxes and
-/// files.
-pub async fn remove_all(shared: &Arc<Shared>, uid: &str, grace_s_max: i64) -> cri::Result<()> {
+/// Stops a pod that has no worker with a grace period of `grace_s` seconds, and removes its containers,
+/// sandboxes and files.
+pub async fn remove_all(shared: &Arc<Shared>, uid: &str, grace_s: i64) -> cri::Result<()> {
     let selector = || Selector::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
     let containers = shared.runtime.list_containers(selector()).await?;
     let sandboxes = shared.runtime.list_sandboxes(selector()).await?;
     let running = containers.iter().filter(|c| c.state == v1::ContainerState::ContainerRunning as i32);
-    let stops = running.map(|c| shared.runtime.stop_container(&c.id, grace_s(c).min(grace_s_max)));
-    for outcome in join_all(stops).await {
-        outcome?;
+    let stops = running.map(|container| async move {
+        let limit = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
+        // The container is stopped whatever becomes of its hook.
+        let _ = tokio::time::timeout(limit, Box::pin(pre_stop(shared, container))).await;
+        shared.runtime.stop_container(&container.id, grace_s.max(limits::SIGNAL_GRACE_S_MIN)).await
+    });
+    // Stopping the sandbox kills the containers that remain.
+    for error in join_all(stops).await.into_iter().filter_map(Result::err) {
+        warn!(uid, %error, "cannot stop a container of an orphaned pod");
     }
     let mut logs: Vec<PathBuf> = Vec::new();
     for sandbox in &sandboxes {
@@ -51,6 +57,23 @@ pub async fn remove_all(shared: &Arc<Shared>, uid: &str, grace_s_max: i64) -> cr
     }
     remove_files(shared, uid, logs).await;
     Ok(())
+}
+
+/// Runs the preStop hook in a container's annotations, which a list may omit.
+async fn pre_stop(shared: &Shared, listed: &v1::Container) -> Option<()> {
+    let status = shared.runtime.container_status(&listed.id).await.ok()?;
+    let handler: LifecycleHandler = api::json::from_str(status.annotations.get(labels::PRE_STOP)?).ok()?;
+    let sandbox = shared.runtime.sandbox_status(&listed.pod_sandbox_id).await.ok()?;
+    let own_ip = sandbox.network.map(|network| network.ip).filter(|ip| !ip.is_empty());
+    let pod_ip = own_ip.or_else(|| shared.host_ips().into_iter().next())?;
+    let container = Container::default();
+    let target = hook::Target {
+        runtime: &*shared.runtime,
+        container: &container,
+        container_id: &listed.id,
+        pod_ip: &pod_ip,
+    };
+    shared.host.hook(&target, &handler).await.ok()
 }
 
 /// Unmounts and removes the directory of a pod that is no longer running, and archives and removes its `logs`.

@@ -11,6 +11,7 @@ use super::{
     error::PullError,
     events::Events,
     image::{self, Credentials, Policy},
+    plan::Reason,
     start::{Failure, Start, image_spec},
 };
 use crate::{
@@ -45,9 +46,9 @@ impl Start {
     async fn image(&self, requested: &str, policy: Policy, events: &Events) -> Result<v1::Image, Failure> {
         let (reference, name) = image::with_tag(requested).map_err(|why| {
             events.container_warning(&self.name, "InspectFailed", why.to_string());
-            Failure::new("InvalidImageName", why.to_string())
+            Failure::new(Reason::InvalidImageName, why.to_string())
         })?;
-        let inspect = |e: cri::Error| Failure::new("ImageInspectError", e.message);
+        let inspect = |e: cri::Error| Failure::new(Reason::ImageInspectError, e.message);
         let present = self.shared.runtime.image(&name).await.map_err(inspect)?;
         // The pull backoff ends early when `missing_image` appears on the node. Set it only if the image is
         // absent, because the backoff would otherwise end immediately.
@@ -66,7 +67,7 @@ impl Start {
             // message does not reveal that the image is on the node.
             let text = format!("Container image {requested:?} is not present with pull policy of Never");
             events.container_warning(&self.name, "ErrImageNeverPull", text.clone());
-            return Err(Failure { missing_image, ..Failure::new("ErrImageNeverPull", text) });
+            return Err(Failure { missing_image, ..Failure::new(Reason::ErrImageNeverPull, text) });
         }
         Box::pin(self.pull(requested, &reference, &name, events)).await.map_err(|why| {
             let why = chain(&why);
@@ -75,7 +76,7 @@ impl Start {
                 "Failed",
                 format!("Failed to pull image {requested:?}: {why}"),
             );
-            Failure { missing_image, ..Failure::new("ErrImagePull", why) }
+            Failure { missing_image, ..Failure::new(Reason::ErrImagePull, why) }
         })
     }
 

@@ -9,7 +9,6 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::quantity::Quantity;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, ResourceRequirements};
 use serde_json::json;
 
@@ -54,8 +53,6 @@ pub struct Memory {
     pub pod_limits_due: bool,
     /// The error from the last resize attempt.
     pub error: Option<String>,
-    /// The earliest time to retry the resize.
-    pub due: Option<Timestamp>,
 }
 
 /// The change needed to apply a running container's allocation.

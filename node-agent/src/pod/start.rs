@@ -18,7 +18,10 @@ use tokio_util::sync::CancellationToken;
 use super::{
     ConfigError, cgroup,
     events::Events,
-    hook, hosts, sandbox,
+    hook, hosts,
+    kill::Kill,
+    plan::Reason,
+    sandbox,
     security::{self, ImageUser},
 };
 use crate::{
@@ -36,7 +39,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// A machine-readable reason, such as `ErrImagePull`.
-    pub reason: &'static str,
+    pub reason: Reason,
     /// A human-readable message.
     pub message: String,
     /// The missing image that caused the failure. Set only if the container could start without a pull once
@@ -45,14 +48,14 @@ pub struct Failure {
 }
 
 impl Failure {
-    pub(super) fn new(reason: &'static str, message: impl Into<String>) -> Self {
+    pub(super) fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self { reason, message: message.into(), missing_image: None }
     }
 }
 
 impl From<ConfigError> for Failure {
     fn from(error: ConfigError) -> Self {
-        Self::new("CreateContainerConfigError", chain(&error))
+        Self::new(Reason::CreateContainerConfigError, chain(&error))
     }
 }
 
@@ -116,15 +119,15 @@ impl Start {
         let events = self.shared.events(&self.pod);
         let outcome = Box::pin(self.steps(&events)).await;
         if let Err(failure) = &outcome
-            && failure.reason != CANCELLED
+            && failure.reason != Reason::Canceled
         {
             let text = match failure.reason {
-                "ErrImagePull" | "ErrImageNeverPull" | "InvalidImageName" => {
+                Reason::ErrImagePull | Reason::ErrImageNeverPull | Reason::InvalidImageName => {
                     format!("Error: {}", failure.reason)
                 }
                 _ => format!("Error: {}", failure.message),
             };
-            if failure.reason != "PostStartHookError" {
+            if failure.reason != Reason::PostStartHookError {
                 events.container_warning(&self.name, "Failed", text);
             }
         }
@@ -133,7 +136,8 @@ impl Start {
 
     async fn steps(&self, events: &Events) -> Result<(), Failure> {
         let spec = spec::container(&self.pod, &self.name);
-        let (_, container) = spec.ok_or_else(|| Failure::new("CreateContainerError", "no such container"))?;
+        let (_, container) =
+            spec.ok_or_else(|| Failure::new(Reason::CreateContainerError, "no such container"))?;
         let container = &*container;
         let pulled = self.cancel_pull.run_until_cancelled(self.images(container, events)).await;
         let (image, volumes) = pulled.ok_or_else(cancelled)??;
@@ -158,12 +162,15 @@ impl Start {
         let users = self.users()?;
         let sandbox = self.sandbox_config(users);
         let created = runtime.create_container(&self.sandbox_id, config, sandbox).await;
-        let id = created.map_err(|e| Failure::new("CreateContainerError", e.description()))?;
+        let id = created.map_err(|e| Failure::new(Reason::CreateContainerError, e.description()))?;
         events.container(&self.name, "Created", "Container created");
         if let Some(link) = Link::new(&id, &self.labels(), self.restarts) {
             self.shared.host.link_log(&self.shared.options, &link);
         }
-        runtime.start_container(&id).await.map_err(|e| Failure::new("RunContainerError", e.description()))?;
+        runtime
+            .start_container(&id)
+            .await
+            .map_err(|e| Failure::new(Reason::RunContainerError, e.description()))?;
         events.container(&self.name, "Started", "Container started");
         self.post_start(container, &id, events).await
     }
@@ -206,12 +213,22 @@ impl Start {
             Some(Ok(())) => Ok(()),
             Some(Err(why)) => {
                 events.container_warning(&self.name, "FailedPostStartHook", "PostStartHook failed");
-                events.container(&self.name, "Killing", "FailedPostStartHook");
+                let kill = Kill {
+                    shared: Arc::clone(&self.shared),
+                    pod: Arc::clone(&self.pod),
+                    id: id.to_owned(),
+                    name: self.name.clone(),
+                    grace_s: spec::grace_s(&self.pod),
+                    message: "FailedPostStartHook".to_owned(),
+                    pod_ip: pod_ip.to_owned(),
+                    first: true,
+                    waits_for: Vec::new(),
+                };
                 // If the stop fails, the pod worker sees that the container is still running and handles it
                 // in its next plan.
-                let stopped = self.shared.runtime.stop_container(id, spec::grace_s(&self.pod)).await;
+                let stopped = Box::pin(kill.run()).await;
                 let more = stopped.err().map(|e| format!("; {}", e.message)).unwrap_or_default();
-                Err(Failure::new("PostStartHookError", format!("PostStartHook failed: {why}{more}")))
+                Err(Failure::new(Reason::PostStartHookError, format!("PostStartHook failed: {why}{more}")))
             }
         }
     }
@@ -344,6 +361,7 @@ impl Start {
 
     fn annotations(&self, container: &Container, images: &volume::mounts::Images) -> HashMap<String, String> {
         let policy = container.termination_message_policy.clone().unwrap_or_else(|| "File".into());
+        let pre_stop = container.lifecycle.as_ref().and_then(|hooks| hooks.pre_stop.as_ref());
         [
             (labels::HASH, spec::hash(container)),
             (labels::RESTART_COUNT, self.restarts.to_string()),
@@ -354,8 +372,10 @@ impl Start {
             (labels::VOLUME_IMAGES, images.values().map(|i| i.image.as_str()).collect::<Vec<_>>().join(",")),
             (labels::RESOURCES, json!(container.resources.clone().unwrap_or_default()).to_string()),
         ]
+        .into_iter()
+        .chain(pre_stop.map(|hook| (labels::PRE_STOP, json!(hook).to_string())))
         .map(|(key, value)| (key.to_owned(), value))
-        .into()
+        .collect()
     }
 
     pub(super) fn sandbox_config(&self, users: Option<v1::UserNamespace>) -> v1::PodSandboxConfig {
@@ -369,11 +389,8 @@ impl Start {
     }
 }
 
-/// The failure reason for a start that was canceled because the pod is stopping. Never reported.
-pub const CANCELLED: &str = "Cancelled";
-
 pub(super) fn cancelled() -> Failure {
-    Failure::new(CANCELLED, "the pod is being stopped")
+    Failure::new(Reason::Canceled, "the pod is being stopped")
 }
 
 pub(super) fn image_spec(image: &v1::Image, requested: &str) -> v1::ImageSpec {

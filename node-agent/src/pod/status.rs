@@ -110,7 +110,7 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
 /// Whether a container is running, or its start is in progress, or has timed out and can take effect until
 /// its sandbox stops. A terminal phase frees the pod's resources and ends its right to a grace period.
 pub(super) fn may_still_run(Context { observed, memory, .. }: Context<'_>) -> bool {
-    let mut live = observed.sandboxes.iter().filter(|s| !memory.sandboxes_stopped.contains(&s.id));
+    let mut live = observed.sandboxes.iter().filter(|s| !memory.has_stopped(&s.id));
     observed.containers.iter().any(|c| c.state == State::Running)
         || memory.busy.iter().any(|key| matches!(key, Key::Start(_)))
         || live.any(|s| observed.containers.iter().any(|c| c.state == State::Created && c.sandbox_id == s.id))
@@ -183,7 +183,12 @@ fn container(
     status.last_state = previous.map(|p| terminated(node, p)).or_else(|| {
         before.filter(|b| b.restart_count == status.restart_count).and_then(|b| b.last_state.clone())
     });
+    let has_hook = container.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
     match seen.state {
+        // A container runs only once its postStart hook has returned.
+        State::Running if has_hook && context.memory.is_starting(&container.name) => {
+            status.state = Some(initial_state(context.pod));
+        }
         State::Running => {
             let health = context.memory.health.get(&seen.id).copied().unwrap_or_default();
             status.state = Some(running(seen));
@@ -204,7 +209,7 @@ fn container(
         if seen.state == State::Exited {
             status.last_state = status.state.take();
         }
-        status.state = Some(waiting_state(&why.reason, &why.message));
+        status.state = Some(waiting_state(&why.reason.to_string(), &why.message));
         status.ready = false;
     }
     status
@@ -245,7 +250,7 @@ fn absent_status(
         _ => fresh(),
     };
     if let Some(why) = plan.waiting.get(&container.name) {
-        status.state = Some(waiting_state(&why.reason, &why.message));
+        status.state = Some(waiting_state(&why.reason.to_string(), &why.message));
         status.ready = false;
     }
     status

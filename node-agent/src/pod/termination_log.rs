@@ -16,7 +16,11 @@ pub fn of(container: &Container, file: &Path, log: &Path) -> String {
     if !text.is_empty() || !container.log_fallback || container.exit_code == 0 {
         return text;
     }
-    let raw = tail(log, limits::TERMINATION_LOG_BYTES_MAX * 2).unwrap_or_default();
+    log_end(log)
+}
+
+fn log_end(log: &Path) -> String {
+    let raw = tail(log, limits::TERMINATION_LOG_READ_BYTES).unwrap_or_default();
     let lines: Vec<String> = raw.lines().filter_map(content).collect();
     let first = lines.len().saturating_sub(limits::TERMINATION_LOG_LINES_MAX);
     let mut text = lines[first..].concat();
@@ -44,7 +48,17 @@ fn tail(path: &Path, bytes_max: usize) -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::content;
+    use super::{content, log_end};
+
+    #[test]
+    fn long_and_short_lines_fill_the_message() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        for (length, lines, expected) in [(10_000, 1, 2_048), (20, 200, 80 * 21)] {
+            let line = format!("2026-01-01T00:00:00.000000000Z stdout F {}\n", "x".repeat(length));
+            std::fs::write(log.path(), line.repeat(lines)).unwrap();
+            assert_eq!(log_end(log.path()).len(), expected);
+        }
+    }
 
     #[test]
     fn a_partial_line_gets_no_newline() {

@@ -27,6 +27,49 @@ pub enum Key {
     Delete,
 }
 
+impl Key {
+    /// Returns the ID of the container or sandbox that the key refers to.
+    pub fn runtime_id(&self) -> Option<&str> {
+        match self {
+            Self::StopSandbox(id) | Self::Kill(id) | Self::Remove(id) => Some(id),
+            Self::Volumes
+            | Self::Sandbox
+            | Self::Start(_)
+            | Self::Resize
+            | Self::Discard
+            | Self::TearDown
+            | Self::Delete => None,
+        }
+    }
+}
+
+/// An event for the pod worker to record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// Whether the type is `Warning` rather than `Normal`.
+    pub is_warning: bool,
+    /// The name of the container that the event is about, if any.
+    pub container: Option<String>,
+    /// A machine-readable reason.
+    pub reason: String,
+    /// A human-readable message.
+    pub message: String,
+}
+
+impl Event {
+    pub(super) fn normal(reason: &str, message: impl Into<String>) -> Self {
+        Self { is_warning: false, container: None, reason: reason.to_owned(), message: message.into() }
+    }
+
+    pub(super) fn warning(reason: &str, message: impl Into<String>) -> Self {
+        Self { is_warning: true, ..Self::normal(reason, message) }
+    }
+
+    pub(super) fn about(self, container: &str) -> Self {
+        Self { container: Some(container.to_owned()), ..self }
+    }
+}
+
 /// A step for the pod worker to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -52,7 +95,7 @@ pub enum Action {
         restarts: u32,
         /// How many times a `RestartAllContainers` rule has restarted the pod so far.
         round: u32,
-        /// When the previous instance exited. The restart backoff is measured from this time.
+        /// The exit time from which the restart backoff was measured.
         after: Option<Timestamp>,
     },
     /// Run the preStop hook, then stop a container.

@@ -3,18 +3,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
-use super::Key;
+use super::{Action, Event, Key, Plan, Reason};
 use crate::{
-    pod::{backoff::Retries, resize},
+    pod::{
+        backoff::{Restarts, Schedule},
+        observed::{Observed, State},
+        resize, start,
+    },
     probe::Health,
+    spec::{self, Role},
 };
+
+/// The exit code after SIGKILL.
+pub(super) const KILLED_EXIT_CODE: i32 = 137;
 
 /// The reason a container is waiting, as reported in its status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiting {
     /// A machine-readable reason, such as `CrashLoopBackOff`.
-    pub reason: String,
+    pub reason: Reason,
     /// A human-readable message.
     pub message: String,
 }
@@ -22,17 +31,32 @@ pub struct Waiting {
 /// A failed container start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartFailure {
-    /// A machine-readable reason, such as `ErrImagePull`.
-    pub reason: String,
-    /// A human-readable message.
-    pub message: String,
+    /// Why the start failed.
+    pub cause: start::Failure,
     /// When the start failed.
     pub at: Timestamp,
-    /// When to try again.
-    pub retry_at: Timestamp,
-    /// The image whose absence caused the failure, if any. The backoff ends early if the image appears on the
-    /// node.
-    pub missing_image: Option<String>,
+}
+
+/// The history of a container's starts.
+#[derive(Clone, Debug, Default)]
+pub struct Starts {
+    /// Set if the latest start failed.
+    pub failure: Option<StartFailure>,
+    /// The restart backoff.
+    pub restarts: Restarts,
+    /// The waiting reason in the previous plan.
+    pub waiting: Option<Reason>,
+}
+
+/// The state of a pod's volumes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Volumes {
+    /// Whether the volumes are set up.
+    pub are_ready: bool,
+    /// Whether an ephemeral container has needed another volume since the last setup began.
+    pub is_added: bool,
+    /// Whether an event has reported that a volume is being moved or restored.
+    pub is_hold_reported: bool,
 }
 
 /// The agent's reason for stopping a pod.
@@ -78,37 +102,23 @@ pub enum Files {
 pub struct Memory {
     /// Actions in progress.
     pub busy: BTreeSet<Key>,
+    /// The sandbox stops and the teardown that have succeeded.
+    pub done: BTreeSet<Key>,
+    /// When retries and volume refreshes are due.
+    pub due: Schedule,
+    /// Whether a plan has begun to stop the pod, which cannot be reversed.
+    pub is_stopping: bool,
     /// Whether the pod has been removed from the API server.
     pub removed: bool,
     /// Set if the agent decided to stop the pod.
     pub stopped: Option<Stop>,
     /// Whether the pod's files are retained until deletion.
     pub files: Files,
-    /// Whether the pod's volumes are set up.
-    pub volumes_ready: bool,
-    /// Whether an ephemeral container has needed another volume since the last setup began.
-    pub volumes_added: bool,
-    /// When to set up the volumes again. A past time means immediately.
-    pub volumes_due: Option<Timestamp>,
-    /// Whether an event has reported that a volume is being moved or restored.
-    pub is_hold_reported: bool,
-    /// The earliest time to retry sandbox creation.
-    pub sandbox_due: Option<Timestamp>,
-    /// Sandboxes that were stopped.
-    pub sandboxes_stopped: BTreeSet<String>,
-    /// Whether all resources outside the runtime have been released.
-    pub torn_down: bool,
-    /// The earliest time to retry teardown.
-    pub teardown_due: Option<Timestamp>,
-    /// The earliest time to retry deletion from the API.
-    pub delete_due: Option<Timestamp>,
-    /// Start failures, by container name.
-    pub failures: BTreeMap<String, StartFailure>,
-    /// Restart backoff, by container name.
-    pub restarts: Retries,
-    /// Image pull backoff, by container name.
-    pub pulls: Retries,
-    /// Grace periods of stops in progress, in seconds, by container ID.
+    /// The state of the pod's volumes.
+    pub volumes: Volumes,
+    /// Start histories, by container name.
+    pub starts: BTreeMap<String, Starts>,
+    /// The grace periods in seconds of the containers that the agent has stopped or is stopping, by ID.
     pub kills: BTreeMap<String, i64>,
     /// IDs of containers that were stopped in order to be restarted.
     pub again: BTreeSet<String>,
@@ -121,17 +131,117 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Makes all pending retries due now. A backward clock jump would otherwise delay them by the size of the
-    /// jump.
-    pub fn end_waits(&mut self, now: Timestamp) {
-        let dues = [
-            &mut self.volumes_due,
-            &mut self.sandbox_due,
-            &mut self.teardown_due,
-            &mut self.delete_due,
-            &mut self.resize.due,
-        ];
-        dues.into_iter().flatten().for_each(|due| *due = now);
-        self.failures.values_mut().for_each(|failure| failure.retry_at = now);
+    /// Whether the sandbox with this ID has been stopped.
+    pub fn has_stopped(&self, sandbox_id: &str) -> bool {
+        self.done.contains(&Key::StopSandbox(sandbox_id.to_owned()))
+    }
+
+    /// Whether the container with this name is being started.
+    pub fn is_starting(&self, name: &str) -> bool {
+        self.busy.contains(&Key::Start(name.to_owned()))
+    }
+
+    /// Applies a change of the pod. Returns the names of the containers whose image was replaced.
+    pub fn update(&mut self, old: &Pod, new: &Pod, now: Timestamp) -> Vec<String> {
+        let is_added = spec::needed_volumes(new).len() > spec::needed_volumes(old).len();
+        if is_added {
+            (self.volumes.is_added, self.volumes.are_ready) = (true, false);
+        }
+        let (before, after) = (&old.metadata, &new.metadata);
+        if is_added || before.labels != after.labels || before.annotations != after.annotations {
+            self.due.set(Key::Volumes, Some(now));
+        }
+        let pairs = spec::containers(old).zip(spec::containers(new));
+        let replaced: Vec<String> =
+            pairs.filter(|((_, a), (_, b))| a.image != b.image).map(|((_, c), _)| c.name.clone()).collect();
+        for name in &replaced {
+            self.due.clear(&Key::Start(name.clone()));
+            self.starts.entry(name.clone()).or_default().failure = None;
+        }
+        replaced
+    }
+
+    /// Applies a request to stop the pod, whose status is `last`. Returns the event to record.
+    pub fn order(&mut self, stop: Stop, last: &PodStatus) -> Option<Event> {
+        if stop.discards_files {
+            self.files = Files::ToDiscard;
+        }
+        if let Some(earlier) = &mut self.stopped {
+            // Keep the original reason, and use the shorter of the two grace periods.
+            earlier.grace_s = earlier.grace_s.into_iter().chain(stop.grace_s).min();
+            return None;
+        }
+        if super::has_ended(last) {
+            return None;
+        }
+        let event = Event::warning(&stop.reason, stop.message.clone());
+        self.stopped = Some(stop);
+        Some(event)
+    }
+
+    /// Forgets removed containers and sandboxes, and corrects exits that the runtime cannot interpret.
+    pub fn interpret(&mut self, pod: &Pod, observed: &mut Observed) {
+        let exists = |key: &Key| key.runtime_id().is_none_or(|id| observed.contains(id));
+        self.due.retain(exists);
+        self.done.retain(exists);
+        self.kills.retain(|id, _| observed.contains(id));
+        self.abandoned.retain(|id| observed.contains(id));
+        for container in &mut observed.containers {
+            // A removal kills the container first. That exit must not fail a pod that is never restarted.
+            if self.abandoned.contains(&container.id) && container.exit_code == KILLED_EXIT_CODE {
+                container.state = State::Created;
+            }
+            // A script can exit with 0 although the process that did its work was killed.
+            if container.succeeded()
+                && container.reason == "OOMKilled"
+                && matches!(spec::container(pod, &container.name), Some((Role::Init, _)))
+            {
+                container.exit_code = KILLED_EXIT_CODE;
+            }
+        }
+    }
+
+    /// Stores the decisions of a plan, other than its actions.
+    pub fn remember(&mut self, plan: &Plan) {
+        self.is_stopping |= plan.stopping;
+        self.stopped = self.stopped.take().or_else(|| plan.stop.clone());
+        self.starts.values_mut().for_each(|starts| starts.waiting = None);
+        for (name, waiting) in &plan.waiting {
+            self.starts.entry(name.clone()).or_default().waiting = Some(waiting.reason);
+        }
+    }
+
+    /// Records that an action begins.
+    pub fn begin(&mut self, action: &Action, pod: &Pod, observed: &Observed, now: Timestamp) {
+        self.busy.insert(action.key());
+        match action {
+            Action::MountVolumes => {
+                self.due.set(Key::Volumes, None);
+                self.volumes.is_added = false;
+            }
+            Action::Start { name, after, .. } => {
+                if let (Some(ended), Some((_, container))) = (after, spec::container(pod, name)) {
+                    self.starts.entry(name.clone()).or_default().restarts.record(&container, *ended, now);
+                }
+            }
+            Action::Kill { id, grace_s, again, .. } => {
+                self.kills.insert(id.clone(), *grace_s);
+                if *again && self.again.insert(id.clone()) {
+                    self.again.retain(|id| observed.contains(id));
+                }
+            }
+            Action::Resize { .. } => self.resize.pod_limits_due = false,
+            Action::RemoveContainer { id, .. } => {
+                if observed.containers.iter().any(|c| c.id == *id && c.state == State::Created) {
+                    self.abandoned.insert(id.clone());
+                }
+            }
+            Action::CreateSandbox { .. }
+            | Action::StopSandbox { .. }
+            | Action::RemoveSandbox { .. }
+            | Action::Discard
+            | Action::TearDown
+            | Action::Delete => {}
+        }
     }
 }

@@ -7,6 +7,8 @@
 
 mod action;
 mod memory;
+mod outcome;
+mod reason;
 mod restart;
 mod start;
 mod stop;
@@ -14,11 +16,13 @@ mod stop;
 use std::{collections::BTreeMap, time::Duration};
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
+pub(super) use self::outcome::Outcome;
 pub use self::{
-    action::{Action, Key},
-    memory::{Files, Memory, StartFailure, Stop, Waiting},
+    action::{Action, Event, Key},
+    memory::{Files, Memory, StartFailure, Starts, Stop, Volumes, Waiting},
+    reason::Reason,
 };
 use super::observed::{Observed, State};
 use crate::{limits, spec, sys::clock::after};
@@ -32,6 +36,8 @@ pub struct Context<'a> {
     pub observed: &'a Observed,
     /// The worker's state.
     pub memory: &'a Memory,
+    /// The status that was generated last, which may not have reached the API.
+    pub last: &'a PodStatus,
     /// The current time.
     pub now: Timestamp,
 }
@@ -41,6 +47,8 @@ pub struct Context<'a> {
 pub struct Plan {
     /// The actions to start now, in order. Independent actions may run concurrently.
     pub actions: Vec<Action>,
+    /// The events to record.
+    pub events: Vec<Event>,
     /// When to plan again even if nothing happens.
     pub wake: Option<Timestamp>,
     /// Waiting reasons, by container name.
@@ -73,47 +81,67 @@ impl Plan {
         self.wake = Some(self.wake.map_or(at, |earlier| earlier.min(at)));
     }
 
-    pub(super) fn act(&mut self, memory: &Memory, action: Action) {
-        if !memory.busy.contains(&action.key()) {
+    /// Plans an action that is not in progress, or a wake-up if the action is not due yet. Returns whether
+    /// the action was planned.
+    fn act(&mut self, Context { memory, now, .. }: Context<'_>, action: Action) -> bool {
+        let key = action.key();
+        if let Some(due) = memory.due.at(&key).filter(|due| *due > now) {
+            self.wake_at(due);
+            return false;
+        }
+        let is_new = !self.is_under_way(memory, &key);
+        if is_new {
             self.actions.push(action);
         }
+        is_new
     }
 
-    /// Plans an action, or a wake-up if the action is not due yet.
-    fn act_when_due(&mut self, context: Context<'_>, due: Option<Timestamp>, action: Action) {
-        match due {
-            Some(due) if due > context.now => self.wake_at(due),
-            _ => self.act(context.memory, action),
-        }
+    /// Whether an action is in progress or planned.
+    fn is_under_way(&self, memory: &Memory, key: &Key) -> bool {
+        memory.busy.contains(key) || self.actions.iter().any(|action| action.key() == *key)
     }
 
     /// Stops the remaining sandboxes, and returns whether all have stopped already.
-    fn stop_sandboxes(&mut self, Context { observed, memory, .. }: Context<'_>) -> bool {
+    fn stop_sandboxes(&mut self, context: Context<'_>) -> bool {
         let mut have_stopped = true;
-        for sandbox in observed.sandboxes.iter().filter(|s| !memory.sandboxes_stopped.contains(&s.id)) {
-            self.act(memory, Action::StopSandbox { id: sandbox.id.clone() });
+        for sandbox in context.observed.sandboxes.iter().filter(|s| !context.memory.has_stopped(&s.id)) {
+            self.act(context, Action::StopSandbox { id: sandbox.id.clone() });
             have_stopped = false;
         }
         have_stopped
     }
 
-    pub(super) fn set_waiting(&mut self, name: &str, reason: &str, message: String) {
-        self.waiting.insert(name.to_owned(), Waiting { reason: reason.to_owned(), message });
+    fn set_waiting(&mut self, name: &str, reason: Reason, message: String) {
+        self.waiting.insert(name.to_owned(), Waiting { reason, message });
     }
 }
 
 /// Decides what should happen to a pod.
 pub fn plan(context: Context<'_>) -> Plan {
-    let mut plan = Plan { stop: deadline(context), round: restart::round(context), ..Plan::default() };
-    let memory = context.memory;
-    let ending =
-        memory.removed || memory.stopped.is_some() || plan.stop.is_some() || memory.files != Files::Retained;
-    let completed = restart::completed_at(context, plan.round).is_some();
-    if ending || spec::is_deleting(context.pod) || spec::is_terminal(context.pod) || completed {
+    let Context { pod, memory, last, now, .. } = context;
+    let mut plan = Plan { round: restart::round(context), ..Plan::default() };
+    let is_terminal = spec::is_terminal(pod) || has_ended(last);
+    let is_ending = is_terminal
+        || memory.is_stopping
+        || memory.removed
+        || memory.stopped.is_some()
+        || memory.files != Files::Retained
+        || spec::is_deleting(pod)
+        || restart::completed_at(context, plan.round).is_some();
+    if !is_terminal && memory.stopped.is_none() && deadline_at(context).is_some_and(|at| at <= now) {
+        let message = "Pod was active on the node longer than the specified deadline";
+        plan.events.push(Event::normal("DeadlineExceeded", message));
+        plan.stop = Some(Stop::new("DeadlineExceeded", message));
+    } else if !is_ending && restart::cannot_resume(context) {
+        let message = "The pod's sandbox was lost, and its restart policy does not allow it to run again";
+        plan.events.push(Event::warning("SandboxLost", message));
+        plan.stop = Some(Stop::new("SandboxLost", message));
+    }
+    if is_ending || plan.stop.is_some() {
         stop::stop(context, &mut plan);
     } else {
         start::start(context, &mut plan);
-        if let Some(at) = deadline_at(context.pod) {
+        if let Some(at) = deadline_at(context) {
             plan.wake_at(at);
         }
         if let Some(until) = replacement_unreported_until(context, plan.round) {
@@ -123,6 +151,10 @@ pub fn plan(context: Context<'_>) -> Plan {
         stop::collect(context, &mut plan);
     }
     plan
+}
+
+fn has_ended(status: &PodStatus) -> bool {
+    matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
 fn replacement_unreported_until(context: Context<'_>, round: u32) -> Option<Timestamp> {
@@ -136,15 +168,9 @@ fn replacement_unreported_until(context: Context<'_>, round: u32) -> Option<Time
     replaced.map(|ended| after(ended, limits::REPLACEMENT_UNREPORTED)).filter(|until| *until > now).min()
 }
 
-fn deadline_at(pod: &Pod) -> Option<Timestamp> {
+fn deadline_at(Context { pod, last, now, .. }: Context<'_>) -> Option<Timestamp> {
     let seconds = u64::try_from(spec::of(pod).active_deadline_seconds?).ok()?;
-    let start = spec::status(pod).start_time.as_ref()?;
-    Some(after(start.0, Duration::from_secs(seconds)))
-}
-
-fn deadline(context: Context<'_>) -> Option<Stop> {
-    let due = deadline_at(context.pod)? <= context.now && !spec::is_terminal(context.pod);
-    due.then(|| {
-        Stop::new("DeadlineExceeded", "Pod was active on the node longer than the specified deadline")
-    })
+    // The pod of a manifest has no status, and the status of a new pod gets its start time in this pass.
+    let start = last.start_time.as_ref().map_or(now, |start| start.0);
+    Some(after(start, Duration::from_secs(seconds)))
 }

@@ -10,10 +10,10 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Container as ContainerSpec;
 
-use super::{Context, Key, Plan, start::end};
+use super::{Context, Plan, Reason, memory::KILLED_EXIT_CODE, start::end};
 use crate::{
     pod::observed::{Container, Observed, State},
-    spec::{self, Role},
+    spec::{self, RestartPolicy, Role},
 };
 
 /// Returns the current round, which is the number of times that a `RestartAllContainers` rule has restarted
@@ -46,9 +46,8 @@ fn last_round(observed: &Observed) -> u32 {
 pub(super) fn completed_at(context: Context<'_>, round: u32) -> Option<Timestamp> {
     let Context { pod, observed, .. } = context;
     let last_end = |container: &ContainerSpec| {
-        let seen =
-            observed.newest(&container.name).filter(|seen| !is_due(context, round, container, seen))?;
-        Some((seen.ended_at()?, seen.exit_code))
+        let Some(seen) = observed.newest(&container.name) else { return reported_end(context, container) };
+        Some((seen.ended_at().filter(|_| !is_due(context, round, container, seen))?, seen.exit_code))
     };
     let init = spec::containers(pod).filter(|(role, _)| *role == Role::Init);
     if let Some((at, _)) = init.filter_map(|(_, c)| last_end(c)).find(|(_, code)| *code != 0) {
@@ -56,6 +55,32 @@ pub(super) fn completed_at(context: Context<'_>, round: u32) -> Option<Timestamp
     }
     let ends: Option<Vec<_>> = spec::regular(pod).iter().map(last_end).collect();
     ends?.into_iter().map(|(at, _)| at).max()
+}
+
+/// Returns the final exit of a container that has run according to the status, but is not in the runtime.
+fn reported_end(context: Context<'_>, container: &ContainerSpec) -> Option<(Timestamp, i32)> {
+    let Context { pod, last, now, .. } = context;
+    let row = last.container_statuses.iter().flatten().find(|row| row.name == container.name)?;
+    let state = row.state.as_ref()?;
+    let has_run = state.running.is_some() || row.last_state.as_ref().is_some_and(|s| s.terminated.is_some());
+    let end = match &state.terminated {
+        Some(end) => (end.finished_at.as_ref().map_or(now, |at| at.0), end.exit_code),
+        None => has_run.then_some((now, KILLED_EXIT_CODE))?,
+    };
+    (!spec::restarts_after(pod, container, end.1)).then_some(end)
+}
+
+/// Whether a pod that never restarts has lost its sandbox after a container ran. A new sandbox would run its
+/// init containers a second time.
+pub(super) fn cannot_resume(Context { pod, observed, .. }: Context<'_>) -> bool {
+    let runs_once = |(role, container): (Role, &ContainerSpec)| {
+        let has_rules = container.restart_policy_rules.iter().flatten().next().is_some();
+        !has_rules && (role == Role::Sidecar || spec::restart_policy(pod, container) == RestartPolicy::Never)
+    };
+    observed.usable_sandbox(spec::host_network(pod)).is_none()
+        && observed.running().next().is_none()
+        && observed.containers.iter().any(|c| c.state == State::Exited)
+        && spec::containers(pod).all(runs_once)
 }
 
 /// Whether a container should restart, given its newest instance `seen`.
@@ -75,8 +100,8 @@ fn is_interrupted(context: Context<'_>, round: u32, seen: &Container) -> bool {
     seen.round < round || context.memory.again.contains(&seen.id)
 }
 
-/// Kills the containers that predate the latest `RestartAllContainers` restart, without grace periods or
-/// hooks, as upstream does. Returns true once their replacements may start.
+/// Stops the containers that predate the latest `RestartAllContainers` restart, without hooks and with the
+/// minimum grace period. Returns true once their replacements may start.
 pub(super) fn clear_earlier_rounds(context: Context<'_>, plan: &mut Plan) -> bool {
     let Context { pod, observed, memory, .. } = context;
     plan.restarting_all = plan.round > last_round(observed);
@@ -85,7 +110,7 @@ pub(super) fn clear_earlier_rounds(context: Context<'_>, plan: &mut Plan) -> boo
         let name = &container.name;
         // Wait for any container start in progress, because it may still create an instance that predates the
         // `RestartAllContainers` restart.
-        is_clear &= !(plan.restarting_all && memory.busy.contains(&Key::Start(name.clone())));
+        is_clear &= !(plan.restarting_all && memory.is_starting(name));
         let Some(seen) = observed.newest(name) else { continue };
         plan.interrupted |= seen.state == State::Exited && is_interrupted(context, plan.round, seen);
         if seen.round >= plan.round {
@@ -95,7 +120,7 @@ pub(super) fn clear_earlier_rounds(context: Context<'_>, plan: &mut Plan) -> boo
             end(context, plan, seen, 0, format!("Stopping container {name} to restart all containers"), true);
             is_clear = false;
         } else {
-            plan.set_waiting(name, "RestartingAllContainers", String::new());
+            plan.set_waiting(name, Reason::RestartingAllContainers, String::new());
         }
     }
     is_clear

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod};
 
-use super::{Action, Context, Key, Plan, StartFailure, restart, stop};
+use super::{Action, Context, Event, Key, Plan, Reason, StartFailure, reason::Step, restart, stop};
 use crate::{
     limits,
     pod::{
@@ -16,8 +16,8 @@ use crate::{
 
 pub(super) fn start(context: Context<'_>, plan: &mut Plan) {
     let Context { pod, observed, memory, .. } = context;
-    if memory.volumes_due.is_some() || !memory.volumes_ready {
-        plan.act_when_due(context, memory.volumes_due, Action::MountVolumes);
+    if memory.due.at(&Key::Volumes).is_some() || !memory.volumes.are_ready {
+        plan.act(context, Action::MountVolumes);
     }
     let is_clear = restart::clear_earlier_rounds(context, plan);
     match observed.usable_sandbox(spec::host_network(pod)) {
@@ -38,7 +38,7 @@ fn replace_sandbox(context: Context<'_>, plan: &mut Plan) {
     let Context { pod, observed, memory, .. } = context;
     let grace_s = spec::grace_s(pod);
     for container in observed.running() {
-        let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();
+        let message = format!("Stopping container {}", container.name);
         let again = spec::container(pod, &container.name)
             .is_some_and(|(_, wanted)| spec::restart_policy(pod, &wanted) == RestartPolicy::OnFailure);
         end(context, plan, container, grace_s, message, again);
@@ -46,9 +46,12 @@ fn replace_sandbox(context: Context<'_>, plan: &mut Plan) {
     if observed.running().next().is_some() {
         return;
     }
-    if plan.stop_sandboxes(context) && memory.volumes_ready {
+    if plan.stop_sandboxes(context) && memory.volumes.are_ready {
         let attempt = observed.sandboxes.first().map_or(0, |s| s.attempt + 1);
-        plan.act_when_due(context, memory.sandbox_due, Action::CreateSandbox { attempt });
+        if plan.act(context, Action::CreateSandbox { attempt }) && attempt > 0 {
+            let message = "Pod sandbox changed, it will be killed and re-created.";
+            plan.events.push(Event::normal("SandboxChanged", message));
+        }
     }
 }
 
@@ -56,7 +59,8 @@ fn replace_sandbox(context: Context<'_>, plan: &mut Plan) {
 fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
     let Context { pod, observed, memory, .. } = context;
     // The pod's limits cannot shrink while a container still has its old limits.
-    let is_stopped = |c: &Container| memory.again.contains(&c.id) && memory.kills.contains_key(&c.id);
+    let is_stopped =
+        |c: &Container| memory.again.contains(&c.id) && memory.busy.contains(&Key::Kill(c.id.clone()));
     let stops = |action: &Action| matches!(action, Action::Kill { again: true, .. });
     plan.resizing |= memory.resize.pod_limits_due;
     if plan.actions.iter().any(stops) || observed.running().any(is_stopped) {
@@ -66,15 +70,15 @@ fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
         // Containers without their own limits inherit the pod-level limits, so a pod-level resize updates all
         // containers that keep running.
         let stays = |c: &&Container| {
-            let is_ending = plan.actions.iter().any(|action| action.key() == Key::Kill(c.id.clone()));
-            c.state == State::Running && !is_ending && !memory.kills.contains_key(&c.id)
+            c.state == State::Running && !plan.is_under_way(memory, &Key::Kill(c.id.clone()))
         };
-        plan.resizes = observed.containers.iter().filter(stays).map(|c| c.id.clone()).collect();
+        let ids = observed.containers.iter().filter(stays).map(|c| c.id.clone()).collect();
+        plan.resizes = ids;
         plan.resizing = true;
     } else if plan.resizes.is_empty() && !memory.resize.pod_limits_due {
         return;
     }
-    plan.act_when_due(context, memory.resize.due, Action::Resize { sandbox_id, ids: plan.resizes.clone() });
+    plan.act(context, Action::Resize { sandbox_id, ids: plan.resizes.clone() });
 }
 
 /// Starts ephemeral containers, even during initialization. They are never restarted.
@@ -95,17 +99,27 @@ fn init_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) -> b
     let Context { pod, observed, memory, .. } = context;
     let round = plan.round;
     let newest = |name: &str| observed.newest_in(sandbox_id, name).filter(|c| c.round >= round);
-    let begun = spec::regular(pod)
-        .iter()
-        .any(|c| newest(&c.name).is_some() || memory.busy.contains(&Key::Start(c.name.clone())));
-    for container in spec::init(pod) {
+    let has_begun = |c: &ContainerSpec| newest(&c.name).is_some() || memory.is_starting(&c.name);
+    let is_active = |c: &ContainerSpec| {
+        newest(&c.name).is_some_and(|seen| seen.state != State::Exited) || memory.is_starting(&c.name)
+    };
+    let (init, regular) = (spec::init(pod), spec::regular(pod));
+    // The last container that has begun shows that those before it are done, even if they were removed since.
+    let passed = if regular.iter().any(has_begun) {
+        init.len()
+    } else {
+        init.iter().rposition(has_begun).unwrap_or(0)
+    };
+    for (index, container) in init.iter().enumerate() {
         let seen = newest(&container.name);
         if spec::is_sidecar(container) {
             let up = sidecar(context, plan, sandbox_id, container, seen);
-            if !up && !begun {
+            // Once all regular containers have exited, they wait for the last sidecar again.
+            let is_awaited = index >= passed || (index + 1 == init.len() && !regular.iter().any(is_active));
+            if !up && is_awaited {
                 return false;
             }
-        } else if !begun && !seen.is_some_and(Container::succeeded) {
+        } else if index >= passed && !seen.is_some_and(Container::succeeded) {
             match seen {
                 Some(running) if running.state == State::Running => {
                     keep_size(context, plan, container, running)
@@ -138,11 +152,9 @@ fn sidecar(
     }
 }
 
-/// Starts containers concurrently, except that each waits for the postStart hooks of those before it, as on a
-/// kubelet. Service meshes use such a hook to hold the application until their proxy is ready.
+/// Starts the regular containers, and restarts them according to their policies.
 fn regular_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) {
-    let Context { pod, observed, memory, .. } = context;
-    let mut is_held = false;
+    let Context { pod, observed, .. } = context;
     for container in spec::regular(pod) {
         match observed.newest(&container.name) {
             Some(running) if running.state == State::Running && running.sandbox_id == sandbox_id => {
@@ -152,15 +164,10 @@ fn regular_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) {
                 let message = format!("Stopping container {}", container.name);
                 kill(context, plan, stray, spec::grace_s(pod), message);
             }
-            _ if is_held => {}
             seen if seen.is_none_or(|seen| restart::is_due(context, plan.round, container, seen)) => {
                 plan_start(context, plan, sandbox_id, Role::Regular, container);
             }
             _ => {}
-        }
-        if container.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some()) {
-            let key = Key::Start(container.name.clone());
-            is_held |= memory.busy.contains(&key) || plan.actions.iter().any(|action| action.key() == key);
         }
     }
 }
@@ -225,15 +232,18 @@ pub(super) fn end(
     message: String,
     again: bool,
 ) {
-    let memory = context.memory;
-    let key = Key::Kill(container.id.clone());
-    let shorter = memory.kills.get(&container.id).is_none_or(|under_way| grace_s < *under_way);
-    if memory.busy.contains(&key) && !shorter {
-        return;
-    }
+    let Context { pod, observed, memory, .. } = context;
     let (id, name) = (container.id.clone(), container.name.clone());
-    let waits_for = if plan.stopping { stop::predecessors(context, container) } else { Vec::new() };
-    plan.actions.push(Action::Kill { id, name, grace_s, message, again, waits_for });
+    let is_hurried = memory.busy.contains(&Key::Kill(id.clone()))
+        && memory.kills.get(&id).is_some_and(|under_way| grace_s < *under_way);
+    let is_whole_pod = plan.stopping || observed.usable_sandbox(spec::host_network(pod)).is_none();
+    let waits_for = if is_whole_pod { stop::predecessors(context, container) } else { Vec::new() };
+    let action = Action::Kill { id, name, grace_s, message, again, waits_for };
+    if is_hurried {
+        plan.actions.push(action);
+    } else {
+        plan.act(context, action);
+    }
 }
 
 /// Plans a container start, unless a backoff or prerequisite delays it.
@@ -244,9 +254,17 @@ fn plan_start(
     role: Role,
     container: &ContainerSpec,
 ) {
-    let Context { pod, observed, memory, now } = context;
+    let Context { pod, observed, memory, now, .. } = context;
     let name = &container.name;
-    if memory.busy.contains(&Key::Start(name.clone())) {
+    let starts = memory.starts.get(name);
+    let retry_at = memory.due.at(&Key::Start(name.clone())).filter(|at| *at > now);
+    // The reason remains during a retry, so that the status does not flap.
+    if let Some(failure) = starts.and_then(|starts| starts.failure.as_ref())
+        && (retry_at.is_some() || failure.cause.reason.step() != Step::Run)
+    {
+        show_failure(context, plan, container, failure);
+    }
+    if memory.is_starting(name) {
         return;
     }
     let seen = observed.newest(name);
@@ -261,54 +279,85 @@ fn plan_start(
         }
         return;
     }
-    if let Some(failure) = memory.failures.get(name).filter(|f| f.retry_at > now) {
-        return wait_for_retry(plan, container, failure, now);
+    if let Some(at) = retry_at {
+        return plan.wake_at(at);
     }
-    let ended = seen.and_then(Container::ended_at);
+    let ended = seen.and_then(|seen| backoff_start(context, plan.round, container, seen));
     // An exit time in the future means that the clock was set back. The elapsed time is unknown, so skip the
     // backoff.
-    let backoff = ended.filter(|at| *at <= after(now, limits::CLOCK_STEP_IGNORED));
-    if let Some(until) = backoff.and_then(|at| memory.restarts.until(name, at)).filter(|until| *until > now) {
-        let delay = go_duration::format(memory.restarts.delay(name));
-        let message =
-            format!("back-off {delay} restarting failed container={name} pod={}", spec::full_name(pod));
-        plan.set_waiting(name, "CrashLoopBackOff", message);
-        return plan.wake_at(until);
+    if let Some(at) = ended.filter(|at| *at <= after(now, limits::CLOCK_STEP_IGNORED))
+        && let Some(delay) = starts.and_then(|starts| starts.restarts.delay(container, at))
+        && after(at, delay) > now
+    {
+        let (shown, pod) = (go_duration::format(delay), spec::full_name(pod));
+        let message = format!("back-off {shown} restarting failed container={name} pod={pod}");
+        if enter_backoff(context, plan, name, Reason::CrashLoopBackOff, message) {
+            let text = format!("Back-off restarting failed container {name} in pod {pod}");
+            plan.events.push(Event::warning("BackOff", text).about(name));
+        }
+        return plan.wake_at(after(at, delay));
     }
     // Resize the pod's cgroup before starting the container. A failed resize does not block the start.
     let is_resizing = memory.resize.pod_limits_due || memory.busy.contains(&Key::Resize);
-    if !memory.volumes_ready || (is_resizing && memory.resize.error.is_none()) {
+    if !memory.volumes.are_ready || (is_resizing && memory.resize.error.is_none()) {
+        return;
+    }
+    // Containers start in order, each after the postStart hook of the previous one, because a container may
+    // call an earlier one. A container that waits for a retry holds up no other.
+    let mut earlier = spec::containers(pod).take_while(|(_, c)| role != Role::Ephemeral && c.name != *name);
+    if earlier.any(|(_, c)| plan.is_under_way(memory, &Key::Start(c.name.clone()))) {
         return;
     }
     let restarts = next_restarts(pod, role, name, seen);
     // A `RestartAllContainers` rule does not restart ephemeral containers.
     let round = if role == Role::Ephemeral { 0 } else { plan.round };
-    let start = Action::Start {
-        name: name.clone(),
-        sandbox_id: sandbox_id.to_owned(),
-        restarts,
-        round,
-        after: ended,
-    };
-    plan.act(memory, start);
+    let (name, sandbox_id) = (name.clone(), sandbox_id.to_owned());
+    plan.act(context, Action::Start { name, sandbox_id, restarts, round, after: ended });
 }
 
-fn wait_for_retry(plan: &mut Plan, container: &ContainerSpec, failure: &StartFailure, now: Timestamp) {
-    plan.wake_at(failure.retry_at);
-    if failure.missing_image.is_some() {
+/// Returns the time from which the restart backoff counts. If the agent stopped the container, that is the exit
+/// of the instance before, unless the stop came before the end of that backoff.
+fn backoff_start(
+    context: Context<'_>,
+    round: u32,
+    container: &ContainerSpec,
+    seen: &Container,
+) -> Option<Timestamp> {
+    let Context { observed, memory, .. } = context;
+    let ended = seen.ended_at()?;
+    if seen.round < round || !memory.kills.contains_key(&seen.id) {
+        return Some(ended);
+    }
+    let earlier = observed.previous(&seen.name)?.ended_at()?;
+    let delay = memory.starts.get(&seen.name).and_then(|starts| starts.restarts.delay(container, earlier));
+    Some(if delay.is_some_and(|delay| after(earlier, delay) > ended) { ended } else { earlier })
+}
+
+fn show_failure(context: Context<'_>, plan: &mut Plan, container: &ContainerSpec, failure: &StartFailure) {
+    let (name, cause, now) = (&container.name, &failure.cause, context.now);
+    if cause.missing_image.is_some() {
         plan.wake_at(after(now, limits::IMAGE_RECHECK));
     }
     let shown_until = after(failure.at, limits::PULL_ERROR_SHOWN);
-    if failure.reason == "ErrImagePull" && now >= shown_until {
-        let image = container.image.as_deref().unwrap_or("");
-        let message = format!("Back-off pulling image {image:?}: ErrImagePull: {}", failure.message);
-        plan.set_waiting(&container.name, "ImagePullBackOff", message);
+    if cause.reason == Reason::ErrImagePull && now >= shown_until {
+        let text = format!("Back-off pulling image {:?}", container.image.as_deref().unwrap_or(""));
+        let message = format!("{text}: ErrImagePull: {}", cause.message);
+        if enter_backoff(context, plan, name, Reason::ImagePullBackOff, message) {
+            plan.events.push(Event::normal("BackOff", text).about(name));
+            plan.events.push(Event::warning("Failed", "Error: ImagePullBackOff").about(name));
+        }
     } else {
-        if failure.reason == "ErrImagePull" {
+        if cause.reason == Reason::ErrImagePull {
             plan.wake_at(shown_until);
         }
-        plan.set_waiting(&container.name, &failure.reason, failure.message.clone());
+        plan.set_waiting(name, cause.reason, cause.message.clone());
     }
+}
+
+/// Sets a container's waiting reason, and returns whether it differs from that in the previous plan.
+fn enter_backoff(context: Context<'_>, plan: &mut Plan, name: &str, reason: Reason, message: String) -> bool {
+    plan.set_waiting(name, reason, message);
+    context.memory.starts.get(name).and_then(|starts| starts.waiting) != Some(reason)
 }
 
 /// Returns the next instance's restart count, based on the runtime's state or else the pod status.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Action, Context, Files, Key, Plan, start::kill};
 use crate::{
+    limits,
     pod::observed::{Container, State},
     spec::{self, Role},
 };
@@ -23,32 +24,42 @@ pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
         kill(context, plan, container, grace_s, format!("Stopping container {}", container.name));
     }
     let starting = memory.busy.iter().any(|k| matches!(k, Key::Start(_) | Key::Sandbox | Key::Volumes));
-    if observed.running().next().is_some() || starting {
+    if starting {
+        return;
+    }
+    if observed.running().next().is_some() {
+        // Stopping the sandbox is the runtime's other way to kill them, and releases the pod's network.
+        let failures = |c: &Container| memory.due.failures(&Key::Kill(c.id.clone()));
+        if observed.running().all(|c| failures(c) >= limits::KILL_ATTEMPTS) {
+            plan.stop_sandboxes(context);
+        }
         return;
     }
     // Free disk space first: later steps may need space, or block on a driver or the API server.
     if memory.files == Files::ToDiscard {
-        return plan.act(memory, Action::Discard);
+        plan.act(context, Action::Discard);
+        return;
     }
     if !plan.stop_sandboxes(context) {
         return;
     }
-    if memory.torn_down {
+    if memory.done.contains(&Key::TearDown) {
         plan.finished = true;
         return delete(context, plan);
     }
-    plan.act_when_due(context, memory.teardown_due, Action::TearDown);
+    plan.act(context, Action::TearDown);
 }
 
-/// Returns the IDs of the running containers that get their stop signal before this one. Sidecars stop last,
-/// in reverse order.
+/// Returns the IDs of the running containers that get their stop signal before this one. A sidecar waits for
+/// the regular containers and the later sidecars.
 pub(super) fn predecessors(context: Context<'_>, container: &Container) -> Vec<String> {
-    let rank = |container: &Container| {
-        let mut init = spec::init(context.pod).iter();
-        init.position(|c| c.name == container.name && spec::is_sidecar(c)).unwrap_or(usize::MAX)
-    };
-    let own = rank(container);
-    context.observed.running().filter(|other| rank(other) > own).map(|other| other.id.clone()).collect()
+    let ordered = spec::containers(context.pod).filter(|(role, _)| *role != Role::Init);
+    let mut later = ordered.skip_while(|(_, c)| c.name != container.name);
+    if !matches!(later.next(), Some((Role::Sidecar, _))) {
+        return Vec::new();
+    }
+    let later: Vec<&String> = later.map(|(_, c)| &c.name).collect();
+    context.observed.running().filter(|c| later.contains(&&c.name)).map(|c| c.id.clone()).collect()
 }
 
 /// Plans the final deletion of a pod that has been torn down.
@@ -57,7 +68,7 @@ fn delete(context: Context<'_>, plan: &mut Plan) {
     if !spec::awaits_deletion(pod) || memory.removed {
         return;
     }
-    plan.act_when_due(context, memory.delete_due, Action::Delete);
+    plan.act(context, Action::Delete);
 }
 
 /// Removes dead containers and sandboxes. Keeps the two newest instances of each container, the newest
@@ -85,15 +96,21 @@ pub(super) fn collect(context: Context<'_>, plan: &mut Plan) {
                 false
             }
         };
-        if is_garbage && !memory.busy.contains(&Key::Start(container.name.clone())) {
+        if is_garbage && !memory.is_starting(&container.name) {
             let (id, name) = (container.id.clone(), container.name.clone());
-            plan.act(memory, Action::RemoveContainer { id, name, restarts: container.restarts });
+            plan.act(context, Action::RemoveContainer { id, name, restarts: container.restarts });
         }
     }
     for sandbox in observed.sandboxes.iter().skip(1) {
-        let empty = !observed.containers.iter().any(|c| c.sandbox_id == sandbox.id);
-        if empty && memory.sandboxes_stopped.contains(&sandbox.id) {
-            plan.act(memory, Action::RemoveSandbox { id: sandbox.id.clone() });
+        let mut inside = observed.containers.iter().filter(|c| c.sandbox_id == sandbox.id);
+        let id = sandbox.id.clone();
+        if memory.has_stopped(&id) {
+            if inside.next().is_none() {
+                plan.act(context, Action::RemoveSandbox { id });
+            }
+        } else if inside.all(|c| c.state == State::Exited) {
+            // An earlier agent, or a creation that timed out, may have left it with an address.
+            plan.act(context, Action::StopSandbox { id });
         }
     }
 }

@@ -225,7 +225,9 @@ async fn a_restored_pod_with_a_claim_waits_for_its_replacement_to_stop() {
     node.client.create::<Pod>(&serde_json::from_value(restored).unwrap()).await.unwrap();
     let started = json!({"status": {"startTime": "2020-01-01T00:00:00Z"}});
     node.client.namespaced::<Pod>("default").merge_status("q", &started).await.unwrap();
-    node.runtime.refuse("stop_container", 1, Error::new(Kind::Timeout, "still stopping"));
+    for call in ["stop_container", "stop_sandbox"] {
+        node.runtime.refuse(call, 1, Error::new(Kind::Timeout, "still stopping"));
+    }
     node.start_agent();
     node.wait_until("it starts", || node.count("start_container restored") == 1).await;
     assert_eq!(node.runtime.running(), ["restored"]);

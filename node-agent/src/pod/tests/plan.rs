@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use crate::{
     pod::{
         observed::{Container, Observed, Sandbox, State},
-        plan::{Action, Context, Key, Memory, Plan, Stop, plan},
+        plan::{Action, Context, Key, Memory, Plan, Stop, Volumes, plan},
         status,
     },
     spec,
@@ -50,11 +50,11 @@ fn container(pod: &Pod, name: &str, state: State, exit_code: i32) -> Container {
 }
 
 fn ready() -> Memory {
-    Memory { volumes_ready: true, ..Memory::default() }
+    Memory { volumes: Volumes { are_ready: true, ..Volumes::default() }, ..Memory::default() }
 }
 
 fn decide(pod: &Pod, observed: &Observed, memory: &Memory) -> Plan {
-    plan(Context { pod, observed, memory, now: NOW })
+    plan(Context { pod, observed, memory, last: spec::status(pod), now: NOW })
 }
 
 fn names(plan: &Plan) -> Vec<String> {
@@ -86,7 +86,7 @@ fn volumes_come_before_the_sandbox_and_the_sandbox_before_containers() {
     assert_eq!(names(&decide(&pod, &nothing, &Memory::default())), ["mount"]);
     assert_eq!(names(&decide(&pod, &nothing, &ready())), ["sandbox 0"]);
     let up = Observed { sandboxes: vec![sandbox(true)], containers: vec![] };
-    assert_eq!(names(&decide(&pod, &up, &ready())), ["start a 0", "start b 0"]);
+    assert_eq!(names(&decide(&pod, &up, &ready())), ["start a 0"]);
 }
 
 #[test]
@@ -95,13 +95,13 @@ fn an_action_under_way_is_not_planned_twice() {
     let up = Observed { sandboxes: vec![sandbox(true)], containers: vec![] };
     let mut memory = ready();
     memory.busy.insert(Key::Start("a".into()));
-    assert_eq!(names(&decide(&pod, &up, &memory)), ["start b 0"]);
+    assert!(names(&decide(&pod, &up, &memory)).is_empty());
 }
 
 #[test]
 fn exited_containers_follow_the_restart_policy() {
     let table: &[(&str, i32, i32, &[&str])] = &[
-        ("Always", 0, 1, &["start a 1", "start b 1"]),
+        ("Always", 0, 1, &["start a 1"]),
         ("OnFailure", 0, 1, &["start b 1"]),
         ("OnFailure", 0, 0, &["stop sandbox"]),
         ("Never", 0, 1, &["stop sandbox"]),
@@ -168,9 +168,9 @@ fn a_pod_terminates_in_order_and_a_shorter_grace_period_overrides() {
     assert_eq!(names(&decide(&pod, &observed, &memory)), expected);
     observed.containers.clear();
     assert_eq!(names(&decide(&pod, &observed, &memory)), ["stop sandbox"]);
-    memory.sandboxes_stopped.insert("s".into());
+    memory.done.insert(Key::StopSandbox("s".into()));
     assert_eq!(names(&decide(&pod, &observed, &memory)), ["tear down"]);
-    memory.torn_down = true;
+    memory.done.insert(Key::TearDown);
     let plan = decide(&pod, &observed, &memory);
     assert!(plan.finished);
     assert_eq!(names(&plan), ["delete"]);
@@ -246,7 +246,7 @@ fn a_container_is_replaced_only_when_no_instance_can_run() {
 fn an_evicted_pod_fails_only_when_no_container_can_start() {
     let pod = two_containers("Always");
     let phase = |observed: &Observed, memory: &Memory| {
-        let context = Context { pod: &pod, observed, memory, now: NOW };
+        let context = Context { pod: &pod, observed, memory, last: spec::status(&pod), now: NOW };
         status::generate(context, &plan(context), &status::Node::default(), spec::status(&pod)).phase.unwrap()
     };
     let mut observed = Observed { sandboxes: vec![sandbox(true)], containers: vec![] };
@@ -257,7 +257,7 @@ fn an_evicted_pod_fails_only_when_no_container_can_start() {
     memory.busy.clear();
     observed.containers.push(container(&pod, "a", State::Created, 0));
     assert_eq!(phase(&observed, &memory), "Pending");
-    memory.sandboxes_stopped.insert("s".into());
+    memory.done.insert(Key::StopSandbox("s".into()));
     assert_eq!(phase(&observed, &memory), "Failed");
 }
 
@@ -277,7 +277,13 @@ fn a_pod_is_terminal_only_after_all_of_its_containers_have_exited() {
             let others = exited.iter().map(|(name, code)| container(&pod, name, State::Exited, *code));
             let containers = others.chain([container(&pod, last, state, 137)]).collect();
             let (observed, memory) = (Observed { sandboxes: vec![sandbox(true)], containers }, ready());
-            let context = Context { pod: &pod, observed: &observed, memory: &memory, now: NOW };
+            let context = Context {
+                pod: &pod,
+                observed: &observed,
+                memory: &memory,
+                last: spec::status(&pod),
+                now: NOW,
+            };
             let node = status::Node::default();
             status::generate(context, &plan(context), &node, spec::status(&pod)).phase.unwrap()
         });

@@ -181,6 +181,7 @@ async fn a_node_selector_rejects_only_new_pods() {
 async fn failed_stops_are_retried_after_a_delay() {
     for call in ["stop_container", "stop_sandbox"] {
         let node = Node::start().await;
+        node.runtime.refuse("stop_sandbox", u32::MAX, Error::new(Kind::Failed, "busy"));
         node.runtime.refuse(call, 5, Error::new(Kind::Failed, "busy"));
         node.create(json!({"activeDeadlineSeconds": 5, "containers": [{"name": "web", "image": "web:1"}]}))
             .await;

@@ -71,7 +71,7 @@ async fn an_evicted_pod_fails_and_releases_its_resources() {
     assert_eq!(status.reason.as_deref(), Some("Evicted"));
     let disrupted = status.conditions.unwrap().into_iter().find(|c| c.type_ == "DisruptionTarget").unwrap();
     assert_eq!(disrupted.reason.as_deref(), Some("TerminationByKubelet"));
-    node.wait_until("stopped at once", || node.count("stop_container web 1") == 1).await;
+    node.wait_until("stopped at once", || node.count("stop_container web 2") == 1).await;
     node.wait_for_event("Evicted", "The node was low on resource").await;
 }
 

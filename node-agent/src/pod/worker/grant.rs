@@ -11,7 +11,7 @@ use crate::{
     pod::{
         admission,
         allocation::{Grant, POD_LEVEL, Record},
-        plan::Stop,
+        plan::{Key, Stop},
         resize::{self, Applied, Pending},
     },
     spec,
@@ -111,6 +111,7 @@ impl Worker {
                     self.record.grant = wanted;
                     self.record.pod_limits_due = true;
                     self.save();
+                    self.memory.due.clear(&Key::Resize);
                     let pod_level = self.memory.resize.pod_level.take();
                     self.memory.resize =
                         resize::Memory { pod_level, pod_limits_due: true, ..resize::Memory::default() };
@@ -154,14 +155,11 @@ impl Worker {
                 self.memory.resize.pod_level = self.record.applied.get(POD_LEVEL).cloned();
                 self.save();
                 self.memory.resize.error = None;
-                self.memory.resize.due = None;
-                self.setups.reset("resize");
                 self.events().normal("ResizeCompleted", resize::summary(&self.pod, "completed", None));
             }
             Err(error) => {
                 let why = client::error::chain(&error);
                 self.memory.resize.pod_limits_due = self.record.pod_limits_due;
-                self.memory.resize.due = Some(self.retry_at("resize"));
                 if self.memory.resize.error.as_ref() != Some(&why) {
                     let text = resize::summary(&self.pod, "error", Some(&why));
                     self.events().warning("ResizeError", text);

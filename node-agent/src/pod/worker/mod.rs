@@ -8,43 +8,34 @@ mod actions;
 mod grant;
 mod health;
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore, watch},
-    task::{Id, JoinSet},
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use self::actions::Tasks;
 use super::{
     allocation::Record,
-    backoff::Retries,
-    error::TearDownError,
     events::Events,
     observed::{Observed, State},
-    plan::{self, Context, Files, Key, Memory, Plan, Stop},
-    resize::{self, Applied},
+    plan::{self, Context, Event, Key, Memory, Plan, Stop},
     start, status,
 };
 use crate::{
-    cri, device, dra, limits, measurements, probe,
+    cri, device, limits, measurements, probe,
     references::{self, PodReferences},
     shared::Shared,
     spec,
     sys::{Clock, clock::after},
-    volume::{self, Credentials},
+    volume::Credentials,
 };
-
-/// The exit code after SIGKILL.
-const KILLED_EXIT_CODE: i32 = 137;
 
 /// The pod's latest state in the API.
 #[derive(Clone)]
@@ -64,36 +55,20 @@ pub enum Exit {
     Retired,
 }
 
-/// The result of an action.
-pub(super) enum Outcome {
-    /// Volume setup finished. Contains the next refresh time, if any.
-    Volumes(Result<Option<Timestamp>, volume::Failure>),
-    /// These volumes exceed the node's attachment limit.
-    OverAttachmentLimit(Vec<String>),
-    /// The ResourceClaims could not be prepared, so there is no sandbox.
-    Unprepared(dra::Error),
-    /// A sandbox was created.
-    Sandbox(cri::Result<()>),
-    /// A sandbox was stopped.
-    StoppedSandbox(String, cri::Result<()>),
-    /// A container was started.
-    Started(String, Result<(), start::Failure>),
-    /// A container was stopped.
-    Killed(cri::Result<()>),
-    /// Limits were changed.
-    Resized(Result<Applied, resize::Error>),
-    /// A dead container or sandbox was removed.
-    Removed(cri::Result<()>),
-    /// The pod's files were removed on a best-effort basis.
-    Discarded,
-    /// Resources outside the runtime were released.
-    TornDown(Result<(), TearDownError>),
-    /// The pod was deleted from the API.
-    Deleted(Result<(), client::Error>),
-}
-
 /// The slot through which the agent asks a worker to stop its pod.
 type Order = Arc<Mutex<Option<Stop>>>;
+
+/// The sources that wake a worker, other than its own actions.
+struct Signals {
+    input: watch::Receiver<Input>,
+    wake: Arc<Notify>,
+    order: Order,
+    freed: watch::Receiver<()>,
+    devices: device::Changes,
+    sources_changed: Arc<Notify>,
+    /// The last clock reading, used to detect backward jumps.
+    clock_read_at: Timestamp,
+}
 
 /// Manages the lifecycle of one pod.
 pub struct Worker {
@@ -104,27 +79,14 @@ pub struct Worker {
     /// The effective pod, with its allocated resources.
     pod: Arc<Pod>,
     record: Record,
-    freed: watch::Receiver<()>,
-    devices: device::Changes,
-    input: watch::Receiver<Input>,
-    wake: Arc<Notify>,
-    order: Order,
     memory: Memory,
-    setups: Retries,
-    actions: JoinSet<Outcome>,
-    keys: HashMap<Id, Key>,
-    cancel: CancellationToken,
-    /// Cancels the image pulls of the latest start, by container name.
-    pulls: BTreeMap<String, CancellationToken>,
+    signals: Signals,
+    tasks: Tasks,
     /// The objects that the pod references, from their first use until the pod has finished.
     hold: Option<Arc<PodReferences>>,
-    sources_changed: Arc<Notify>,
     probes: probe::Set,
     credentials: Arc<tokio::sync::Mutex<Credentials>>,
     last: PodStatus,
-    /// The last clock reading, used to detect backward jumps.
-    clock_read_at: Timestamp,
-    reported_reasons: BTreeMap<String, String>,
     termination_messages: HashMap<String, String>,
 }
 
@@ -148,26 +110,23 @@ impl Worker {
             uid: spec::uid(&pod).to_owned(),
             wanted: Arc::clone(&pod),
             record: Record::default(),
-            freed: shared.allocations.freed(),
-            devices: shared.devices.changes(),
             last: spec::status(&pod).clone(),
-            clock_read_at: shared.clock.now(),
             memory: Memory::default(),
-            setups: Retries::new(limits::SETUP_RETRY),
-            actions: JoinSet::new(),
-            keys: HashMap::new(),
-            cancel: CancellationToken::new(),
-            pulls: BTreeMap::new(),
+            signals: Signals {
+                input,
+                wake,
+                order: Order::default(),
+                freed: shared.allocations.freed(),
+                devices: shared.devices.changes(),
+                sources_changed: Arc::default(),
+                clock_read_at: shared.clock.now(),
+            },
+            tasks: Tasks::default(),
             credentials: Arc::default(),
-            reported_reasons: BTreeMap::new(),
             termination_messages: HashMap::new(),
             shared,
             pod,
-            input,
-            wake,
-            order: Order::default(),
             hold: None,
-            sources_changed: Arc::default(),
             probes,
         };
         worker.admit();
@@ -192,7 +151,7 @@ impl Worker {
             if self.memory.resize.pending.is_some() {
                 self.grant();
             }
-            let Some(observed) = self.observe().await else {
+            let Some(observed) = self.observe(backoff.failures() == 0).await else {
                 backoff.wait().await;
                 continue;
             };
@@ -202,15 +161,23 @@ impl Worker {
             }
             self.check_missing_images().await;
             let now = self.shared.clock.now();
-            if after(now, limits::CLOCK_STEP_IGNORED) < std::mem::replace(&mut self.clock_read_at, now) {
-                self.memory.end_waits(now);
+            if after(now, limits::CLOCK_STEP_IGNORED)
+                < std::mem::replace(&mut self.signals.clock_read_at, now)
+            {
+                self.memory.due.end_waits(now);
                 // The clock jumped backward, so discard the cached service account tokens. Their issue time
                 // may now be in the future, which makes them invalid.
                 self.credentials = Arc::default();
             }
             self.probe(&observed);
             let pod = Arc::clone(&self.pod);
-            let plan = plan::plan(Context { pod: &pod, observed: &observed, memory: &self.memory, now });
+            let plan = plan::plan(Context {
+                pod: &pod,
+                observed: &observed,
+                memory: &self.memory,
+                last: &self.last,
+                now,
+            });
             self.remember(&plan);
             self.report(&observed, &plan, now);
             for action in plan.actions {
@@ -228,18 +195,21 @@ impl Worker {
                 self.shared.release(&self.uid);
                 self.hold = None;
             }
-            if plan.finished && self.memory.removed && self.keys.is_empty() && self.clean_up(&observed).await
+            if plan.finished
+                && self.memory.removed
+                && self.memory.busy.is_empty()
+                && self.clean_up(&observed).await
             {
                 return Exit::Ended;
             }
-            if plan.finished && self.keys.is_empty() && !self.memory.removed && is_dispensable(&pod) {
+            if plan.finished && self.memory.busy.is_empty() && !self.memory.removed && is_dispensable(&pod) {
                 permit = permit.or_else(|| finished.try_acquire().ok());
                 if permit.is_none() && Box::pin(self.retire()).await {
                     return Exit::Retired;
                 }
             }
             let is_at_rest = plan.waiting.is_empty()
-                && self.keys.is_empty()
+                && self.memory.busy.is_empty()
                 && !self.memory.removed
                 && !spec::is_deleting(&pod);
             let resync = after(now, if is_at_rest { limits::POD_RESYNC_AT_REST } else { limits::POD_RESYNC });
@@ -260,7 +230,7 @@ impl Worker {
     }
 
     fn hold(&mut self) -> Arc<PodReferences> {
-        let watch = || Arc::new(self.shared.references.hold(&self.pod, &self.sources_changed));
+        let watch = || Arc::new(self.shared.references.hold(&self.pod, &self.signals.sources_changed));
         Arc::clone(self.hold.get_or_insert_with(watch))
     }
 
@@ -269,11 +239,10 @@ impl Worker {
     }
 
     fn take_input(&mut self) {
-        let order = self.order.lock().take();
-        if let Some(stop) = order {
-            self.take_order(stop);
-        }
-        let input = self.input.borrow_and_update().clone();
+        let order = self.signals.order.lock().take();
+        let event = order.and_then(|stop| self.memory.order(stop, &self.last));
+        self.emit(event);
+        let input = self.signals.input.borrow_and_update().clone();
         match input {
             Input::Removed => self.memory.removed = true,
             Input::Desired(pod) if Arc::ptr_eq(&pod, &self.wanted) => {}
@@ -283,44 +252,31 @@ impl Worker {
                 self.memory.removed = true;
             }
             Input::Desired(pod) => {
-                let shows = |p: &Pod| (p.metadata.labels.clone(), p.metadata.annotations.clone());
-                if shows(&pod) != shows(&self.pod) {
-                    self.memory.volumes_due = Some(self.shared.clock.now());
-                }
-                if spec::needed_volumes(&pod).len() > spec::needed_volumes(&self.pod).len() {
-                    (self.memory.volumes_added, self.memory.volumes_ready) = (true, false);
-                    self.memory.volumes_due = Some(self.shared.clock.now());
+                for name in self.memory.update(&self.wanted, &pod, self.shared.clock.now()) {
+                    if let Some(pull) = self.tasks.pulls.get(&name) {
+                        pull.cancel();
+                    }
                 }
                 if self.hold.is_some() && references::of(&pod) != references::of(&self.pod) {
-                    self.hold = Some(Arc::new(self.shared.references.hold(&pod, &self.sources_changed)));
+                    self.hold =
+                        Some(Arc::new(self.shared.references.hold(&pod, &self.signals.sources_changed)));
                 }
                 self.shared.reporter.observed(&self.uid, &pod);
-                self.forget_replaced_images(&pod);
                 self.wanted = pod;
                 self.grant();
             }
         }
     }
 
-    fn take_order(&mut self, stop: Stop) {
-        if stop.discards_files {
-            self.memory.files = Files::ToDiscard;
-        }
-        if let Some(earlier) = &mut self.memory.stopped {
-            // The pod is already being stopped. Keep the original reason, and use the shorter of the two
-            // grace periods.
-            earlier.grace_s = earlier.grace_s.into_iter().chain(stop.grace_s).min();
-        } else if !matches!(self.last.phase.as_deref(), Some("Succeeded" | "Failed")) {
-            self.events().warning(&stop.reason, stop.message.clone());
-            self.memory.stopped = Some(stop);
-        }
-    }
-
-    async fn observe(&mut self) -> Option<Observed> {
+    async fn observe(&mut self, is_first_attempt: bool) -> Option<Observed> {
         let mut observed = match Observed::of(&*self.shared.runtime, &self.uid).await {
             Ok(observed) => observed,
             Err(e) => {
                 warn!(pod = spec::full_name(&self.pod), error = %e, "the runtime cannot report the status of a pod");
+                // An unreachable runtime is reported once, in the Node's conditions.
+                if is_first_attempt && e.kind == cri::Kind::Failed {
+                    self.events().warning("FailedSync", format!("error determining status: {e}"));
+                }
                 return None;
             }
         };
@@ -338,12 +294,8 @@ impl Worker {
             container.message.clone_from(message);
         }
         self.termination_messages.retain(|id, _| observed.containers.iter().any(|c| c.id == *id));
-        self.memory.abandoned.retain(|id| observed.contains(id));
+        self.memory.interpret(&self.pod, &mut observed);
         for container in &mut observed.containers {
-            // A removal kills the container first. That exit must not fail a pod that is never restarted.
-            if self.memory.abandoned.contains(&container.id) && container.exit_code == KILLED_EXIT_CODE {
-                container.state = State::Created;
-            }
             if let Some(applied) = self.record.applied.get(&container.id) {
                 container.resources = Some(applied.clone());
             }
@@ -359,42 +311,22 @@ impl Worker {
     }
 
     fn remember(&mut self, plan: &Plan) {
-        if let Some(stop) = &plan.stop
-            && self.memory.stopped.is_none()
-        {
-            self.events().warning(&stop.reason, stop.message.clone());
-            self.memory.stopped = Some(stop.clone());
-        }
+        self.memory.remember(plan);
+        self.emit(plan.events.iter().cloned());
         if plan.stopping {
-            self.cancel.cancel();
+            self.tasks.cancel.cancel();
             self.probes.stop_liveness_and_startup();
         }
-        let mut reported_reasons = BTreeMap::new();
-        for (name, waiting) in &plan.waiting {
-            if self.reported_reasons.get(name) != Some(&waiting.reason) {
-                self.record_backoff_events(name, &waiting.reason);
-            }
-            reported_reasons.insert(name.clone(), waiting.reason.clone());
-        }
-        self.reported_reasons = reported_reasons;
     }
 
-    /// Records events when a container enters a backoff.
-    fn record_backoff_events(&self, name: &str, reason: &str) {
-        let events = self.events();
-        match reason {
-            "CrashLoopBackOff" => {
-                let pod = spec::full_name(&self.pod);
-                let text = format!("Back-off restarting failed container {name} in pod {pod}");
-                events.container_warning(name, "BackOff", text);
+    fn emit(&self, events: impl IntoIterator<Item = Event>) {
+        for Event { is_warning, container, reason, message } in events {
+            match (container, is_warning) {
+                (Some(name), true) => self.events().container_warning(&name, &reason, message),
+                (Some(name), false) => self.events().container(&name, &reason, message),
+                (None, true) => self.events().warning(&reason, message),
+                (None, false) => self.events().normal(&reason, message),
             }
-            "ImagePullBackOff" => {
-                let image =
-                    spec::container(&self.pod, name).and_then(|(_, c)| c.image.clone()).unwrap_or_default();
-                events.container(name, "BackOff", format!("Back-off pulling image {image:?}"));
-                events.container_warning(name, "Failed", "Error: ImagePullBackOff");
-            }
-            _ => {}
         }
     }
 
@@ -406,7 +338,7 @@ impl Worker {
             return;
         }
         let node = self.shared.node.read().clone();
-        let context = Context { pod: &self.pod, observed, memory: &self.memory, now };
+        let context = Context { pod: &self.pod, observed, memory: &self.memory, last: &self.last, now };
         let mut status = status::generate(context, plan, &node, &self.last);
         if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
             if !plan.finished && self.shared.is_exclusive_owner(&self.uid) {
@@ -440,19 +372,21 @@ impl Worker {
     /// Waits for anything that could change the plan.
     async fn wait(&mut self, until: Timestamp) {
         tokio::select! {
-            changed = self.input.changed() => if changed.is_err() {
+            changed = self.signals.input.changed() => if changed.is_err() {
                 // The supervisor has exited, so wait for shutdown.
                 std::future::pending::<()>().await;
             },
-            () = self.wake.notified() => {}
+            () = self.signals.wake.notified() => {}
             // `changed` cannot fail, because the sender is shared by all workers and outlives them.
-            _ = self.freed.changed(), if self.memory.resize.pending.is_some() => {}
-            () = self.devices.next(), if self.shared.devices.holds(&self.uid) => {}
-            () = self.sources_changed.notified() => self.memory.volumes_due = Some(self.shared.clock.now()),
-            Some(done) = self.actions.join_next_with_id() => self.settle(done),
-            () = sleep(&self.shared.clock, until, &mut self.clock_read_at) => {}
+            _ = self.signals.freed.changed(), if self.memory.resize.pending.is_some() => {}
+            () = self.signals.devices.next(), if self.shared.devices.holds(&self.uid) => {}
+            () = self.signals.sources_changed.notified() => {
+                self.memory.due.set(Key::Volumes, Some(self.shared.clock.now()));
+            }
+            Some(done) = self.tasks.running.join_next_with_id() => self.settle(done),
+            () = sleep(&self.shared.clock, until, &mut self.signals.clock_read_at) => {}
         }
-        while let Some(done) = self.actions.try_join_next_with_id() {
+        while let Some(done) = self.tasks.running.try_join_next_with_id() {
             self.settle(done);
         }
     }
@@ -514,7 +448,7 @@ impl Handle {
         let (input, receiver) = watch::channel(Input::Desired(Arc::clone(&pod)));
         let wake = Arc::new(Notify::new());
         let worker = Box::new(Worker::new(shared, pod, receiver, Arc::clone(&wake)));
-        (Self { input, wake, order: Arc::clone(&worker.order) }, worker)
+        (Self { input, wake, order: Arc::clone(&worker.signals.order) }, worker)
     }
 
     /// Requests that the worker stop the pod.
