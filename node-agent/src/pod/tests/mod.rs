@@ -8,6 +8,7 @@ mod plan;
 mod probes;
 mod resize;
 mod restart;
+mod rules;
 mod start;
 mod statics;
 mod termination;

@@ -11,9 +11,9 @@ use crate::{
     spec,
 };
 
-const NOW: Timestamp = Timestamp::UNIX_EPOCH;
+pub(super) const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 
-fn pod(spec: Value) -> Pod {
+pub(super) fn pod(spec: Value) -> Pod {
     serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": spec}))
         .unwrap()
 }
@@ -22,11 +22,11 @@ fn two_containers(policy: &str) -> Pod {
     pod(json!({"restartPolicy": policy, "containers": [{"name": "a"}, {"name": "b"}]}))
 }
 
-fn sandbox(ready: bool) -> Sandbox {
+pub(super) fn sandbox(ready: bool) -> Sandbox {
     Sandbox { id: "s".into(), attempt: 0, ready, created_at: NOW, ips: vec!["10.0.0.2".into()] }
 }
 
-fn container(pod: &Pod, name: &str, state: State, exit_code: i32) -> Container {
+pub(super) fn container(pod: &Pod, name: &str, state: State, exit_code: i32) -> Container {
     Container {
         id: format!("{name}-0"),
         sandbox_id: "s".into(),
@@ -49,15 +49,15 @@ fn container(pod: &Pod, name: &str, state: State, exit_code: i32) -> Container {
     }
 }
 
-fn ready() -> Memory {
+pub(super) fn ready() -> Memory {
     Memory { volumes: Volumes { are_ready: true, ..Volumes::default() }, ..Memory::default() }
 }
 
-fn decide(pod: &Pod, observed: &Observed, memory: &Memory) -> Plan {
+pub(super) fn decide(pod: &Pod, observed: &Observed, memory: &Memory) -> Plan {
     plan(Context { pod, observed, memory, last: spec::status(pod), now: NOW })
 }
 
-fn names(plan: &Plan) -> Vec<String> {
+pub(super) fn names(plan: &Plan) -> Vec<String> {
     let name = |action: &Action| match action {
         Action::Start { name, restarts, .. } => format!("start {name} {restarts}"),
         Action::Kill { name, grace_s, waits_for, .. } if waits_for.is_empty() => {

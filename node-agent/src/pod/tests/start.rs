@@ -212,6 +212,7 @@ async fn a_post_start_hook_holds_the_containers_after_it() {
     node.create(json!({"containers": [app("before"), proxy, app("after")]})).await;
     tokio::time::sleep(std::time::Duration::from_secs(15)).await;
     assert_eq!((node.count("start_container"), node.count("start_container after")), (2, 0));
+    assert_eq!(waiting(&node.pod().await.unwrap(), "proxy"), "ContainerCreating");
     node.wait_for_pod("ready", is_ready).await;
 }
 

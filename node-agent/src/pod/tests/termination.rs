@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Node, is_ready, phase};
 use crate::{
+    cri::{Error, Kind},
     limits,
     pod::{
         plan::Stop,
@@ -236,4 +237,37 @@ async fn events_omit_the_command_and_output_of_a_failed_hook() {
         let events = node.client.all::<Event>().list().await.unwrap();
         assert!(!json!(events).to_string().contains("s3cret"), "{events:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pre_stop_hook_runs_for_an_orphan_and_after_a_failed_post_start_hook() {
+    for (is_orphan, stop) in [(true, "stop_container web 2"), (false, "stop_container web 30")] {
+        let mut node = Node::start().await;
+        let mut hooks = json!({"preStop": {"exec": {"command": ["drain"]}}});
+        if !is_orphan {
+            hooks["postStart"] = json!({"exec": {"command": ["fail"]}});
+            node.runtime.script_exec("web", 1);
+        }
+        node.create(json!({"containers": [{"name": "web", "image": "web:1", "lifecycle": hooks}]})).await;
+        if is_orphan {
+            node.wait_for_pod("ready", is_ready).await;
+            node.stop_agent().await;
+            let deletion = client::DeleteParams::default().grace_period(0);
+            node.client.namespaced::<Pod>("default").delete_with("p", &deletion).await.unwrap();
+            node.start_agent();
+        }
+        node.wait_until("it is stopped", || node.count(stop) > 0).await;
+        assert!(node.count("exec_sync web drain") > 0, "{is_orphan}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_container_that_cannot_be_stopped_is_killed_with_its_sandbox() {
+    let node = Node::start().await;
+    node.runtime.refuse("stop_container", u32::MAX, Error::new(Kind::Failed, "stuck"));
+    node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.client.namespaced::<Pod>("default").delete("p").await.unwrap();
+    node.wait_for_event("FailedKillPod", "stuck").await;
+    node.wait_for_no_pod().await;
 }
