@@ -76,6 +76,9 @@ pub fn of_resources(
     let unsupported = || Error::Resource(selector.resource.clone());
     let (kind, resource) = selector.resource.split_once('.').ok_or_else(unsupported)?;
     let value = match kind {
+        "limits" if resource.starts_with(resources::HUGE_PAGES) => {
+            Some(spec::limit(container, resource).unwrap_or_default())
+        }
         "limits" => resources::limit(facts.pod, container, resource),
         "requests" => Some(spec::request(container, resource).unwrap_or(Quantity::from_units(0))),
         _ => return Err(unsupported()),

@@ -100,7 +100,7 @@ pub fn read(volume: &Path, path: &str) -> io::Result<String> {
     if bounded.limit() == 0 {
         return Err(io::Error::other(format!("it has more than {} bytes", limits::ENV_FILE_BYTES_MAX)));
     }
-    Ok(String::from_utf8_lossy(&bytes).replace("\r\n", "\n"))
+    Ok(super::text(&bytes).replace("\r\n", "\n"))
 }
 
 #[cfg(test)]

@@ -228,8 +228,15 @@ fn key(
     Ok(value)
 }
 
+/// Replaces each invalid byte with U+FFFD. containerd does the same when it encodes the OCI runtime
+/// configuration as JSON.
 fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().map(|_| char::REPLACEMENT_CHARACTER));
+    }
+    text
 }
 
 #[cfg(test)]

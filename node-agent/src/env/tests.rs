@@ -75,6 +75,7 @@ fn variables_come_from_keys_fields_and_resources() {
             {"name": "IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
             {"name": "MEMORY", "valueFrom": {"resourceFieldRef": {"resource": "limits.memory", "divisor": "1Mi"}}},
             {"name": "CPUS", "valueFrom": {"resourceFieldRef": {"resource": "limits.cpu"}}},
+            {"name": "PAGES", "valueFrom": {"resourceFieldRef": {"resource": "limits.hugepages-2Mi"}}},
         ],
     }))
     .unwrap();
@@ -86,6 +87,7 @@ fn variables_come_from_keys_fields_and_resources() {
         ("IP", "10.0.0.2"),
         ("MEMORY", "64"),
         ("CPUS", "4"),
+        ("PAGES", "0"),
     ];
     for (name, text) in expected {
         assert_eq!(value(&variables, name).as_deref(), Some(text), "{name}");
@@ -129,4 +131,9 @@ fn variables_cannot_grow_without_bound() {
     for container in [json!({"env": doubling}), json!({"envFrom": again}), json!({"env": reread})] {
         assert!(resolve(container).unwrap_err().contains("would take more than"));
     }
+}
+
+#[test]
+fn each_invalid_byte_is_replaced() {
+    assert_eq!(super::text(b"a\xe2\x82b\xff"), "a\u{fffd}\u{fffd}b\u{fffd}");
 }
