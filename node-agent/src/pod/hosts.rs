@@ -11,15 +11,17 @@ const HOSTNAME_BYTES_MAX: usize = 63;
 pub fn hostname(pod: &Pod, cluster_domain: &str) -> (String, Option<String>) {
     let spec = spec::of(pod);
     if let Some(name) = &spec.hostname_override {
-        return (name.clone(), None);
+        return (shortened(name), None);
     }
-    let chosen = spec.hostname.as_deref().filter(|h| !h.is_empty()).unwrap_or_else(|| spec::name(pod));
-    let mut host = chosen.to_owned();
-    host.truncate(HOSTNAME_BYTES_MAX);
-    let host = host.trim_end_matches(['-', '.']).to_owned();
+    let host =
+        shortened(spec.hostname.as_deref().filter(|h| !h.is_empty()).unwrap_or_else(|| spec::name(pod)));
     let subdomain = spec.subdomain.as_deref().filter(|s| !s.is_empty());
     let full = subdomain.map(|s| format!("{host}.{s}.{}.svc.{cluster_domain}", spec::namespace(pod)));
     (host, full)
+}
+
+fn shortened(name: &str) -> String {
+    name.get(..HOSTNAME_BYTES_MAX).unwrap_or(name).trim_end_matches(['-', '.']).to_owned()
 }
 
 /// Returns the hostname to set in the pod's UTS namespace.
@@ -85,5 +87,12 @@ mod tests {
         let text = file(&pod, &["10.0.0.2".into()], "cluster.local", "");
         assert!(text.contains("10.0.0.2\tweb-0.web.shop.svc.cluster.local\tweb-0\n"), "{text}");
         assert!(text.ends_with("\n# Entries added by HostAliases.\n1.2.3.4\ta\tb\n"), "{text}");
+    }
+
+    #[test]
+    fn a_long_hostname_override_is_shortened() {
+        let spec = json!({"containers": [], "hostnameOverride": format!("{}.b", "a".repeat(62))});
+        let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
+        assert_eq!(super::kernel_hostname(&pod, "cluster.local"), "a".repeat(62));
     }
 }
