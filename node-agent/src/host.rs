@@ -188,8 +188,8 @@ impl Host for Local {
 
     async fn prepare_sandbox(&self, options: &Options, pod: &Pod) -> io::Result<String> {
         tokio::fs::create_dir_all(options.log_dir_of(pod)).await?;
-        // Treat a missing resolver configuration as empty.
-        Ok(tokio::fs::read_to_string(&options.resolv_conf).await.unwrap_or_default())
+        let path = options.resolv_conf.clone();
+        tokio::task::spawn_blocking(move || read_system_file(&path)).await?
     }
 
     fn prepare_container(
@@ -249,5 +249,30 @@ impl Host for Local {
 
     async fn hook(&self, target: &hook::Target<'_>, handler: &LifecycleHandler) -> Result<(), hook::Error> {
         hook::run(target, handler).await
+    }
+}
+
+/// Reads a file such as `/etc/hosts`, whose comments can be in any encoding. A missing file counts as empty,
+/// as it does for the C library. Other errors must fail the start, or the pod would keep incomplete settings.
+pub(crate) fn read_system_file(path: &Path) -> io::Result<String> {
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        Err(e) => Err(io::Error::new(e.kind(), format!("reading {}: {e}", path.display()))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::read_system_file;
+
+    #[test]
+    fn a_system_file_may_be_missing_or_in_another_encoding_but_not_unreadable() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("hosts");
+        assert_eq!(read_system_file(&path).unwrap(), "");
+        std::fs::write(&path, b"# caf\xe9\n::1 localhost").unwrap();
+        assert!(read_system_file(&path).unwrap().ends_with("\n::1 localhost"));
+        read_system_file(dir.path()).unwrap_err();
     }
 }

@@ -292,6 +292,7 @@ impl Agent {
         let (orders, order_receiver) = mpsc::channel(limits::ORDERS_MAX);
         let supervisor = Supervisor::new(Arc::clone(&shared), pods.clone(), order_receiver);
         if !self.is_simulated {
+            check_resolv_conf(&shared);
             spawn_upkeep(&parts, &shared, &pods, orders, &shutdown)?;
             let devices = device::registration::run(Arc::clone(&shared), device_plugins, shutdown.clone());
             parts.spawn_essential_infallible("device plugins", devices);
@@ -319,6 +320,24 @@ impl Agent {
         }
         parts.wait().await;
         Ok(())
+    }
+}
+
+/// Records a warning for the Node if pods cannot get all of the host's DNS settings.
+fn check_resolv_conf(shared: &Shared) {
+    let problem = match crate::host::read_system_file(&shared.options.resolv_conf) {
+        Ok(text) => crate::pod::dns::check_host(&shared.options, &text),
+        Err(error) => Some(error.to_string()),
+    };
+    if let Some(message) = problem {
+        let name = Some(shared.options.node_name.clone());
+        let node = k8s_openapi::api::core::v1::ObjectReference {
+            kind: Some("Node".into()),
+            uid: name.clone(),
+            name,
+            ..Default::default()
+        };
+        shared.recorder.event(&node, client::events::EventType::Warning, "CheckLimitsForResolvConf", message);
     }
 }
 

@@ -9,23 +9,66 @@ use crate::{cri::v1::DnsConfig, options::Options};
 const SERVERS_MAX: usize = 3;
 /// Maximum search domains that the API allows.
 const SEARCHES_MAX: usize = 32;
+/// Maximum length of the search list, including separators, that the API allows.
+const SEARCH_BYTES_MAX: usize = 2_048;
+/// Maximum length of a domain name. Older versions of glibc abort on a longer search domain.
+const SUBDOMAIN_BYTES_MAX: usize = 253;
+/// The number of search domains that `ClusterFirst` adds to the host's.
+const CLUSTER_SEARCHES: usize = 3;
 
-/// The DNS configuration of a pod. `host` is the text of the host's resolv.conf.
-pub fn of(pod: &Pod, options: &Options, host: &str) -> DnsConfig {
-    let host = parse(host);
-    let spec = spec::of(pod);
-    let cluster_first = match spec.dns_policy.as_deref() {
-        Some("None") => return with_own(pod, DnsConfig::default()),
-        Some("Default") => false,
+/// The reason and message of a warning event.
+pub type Warning = (&'static str, String);
+
+/// Returns a pod's DNS configuration, and warnings about settings that could not be applied. `host` is the
+/// text of the host's resolv.conf.
+pub fn of(pod: &Pod, options: &Options, host: &str) -> (DnsConfig, Vec<Warning>) {
+    let policy = spec::of(pod).dns_policy.as_deref();
+    let cluster_first = match policy {
+        Some("None" | "Default") => false,
         Some("ClusterFirstWithHostNet") => true,
         _ => !spec::host_network(pod),
     };
-    let base = if cluster_first && !options.cluster_dns.is_empty() {
-        cluster(spec::namespace(pod), options, host)
+    let mut warnings = Vec::new();
+    if cluster_first && options.cluster_dns.is_empty() {
+        let text = "kubelet does not have ClusterDNS IP configured and cannot create Pod using \
+                    \"ClusterFirst\" policy. Falling back to \"Default\" policy.";
+        warnings.push(("MissingClusterDNS", format!("pod: {:?}. {text}", spec::full_name(pod))));
+    }
+    let base = if policy == Some("None") {
+        DnsConfig::default()
+    } else if cluster_first && !options.cluster_dns.is_empty() {
+        cluster(spec::namespace(pod), options, parse(host))
     } else {
-        host
+        parse(host)
     };
-    with_own(pod, base)
+    let mut config = with_own(pod, base);
+    let mut omitted = |text: &str, applied: &[String]| {
+        warnings.push(("DNSConfigForming", format!("{text}: {}", applied.join(" "))));
+    };
+    if config.servers.len() > SERVERS_MAX {
+        config.servers.truncate(SERVERS_MAX);
+        let text = "Nameserver limits were exceeded, some nameservers have been omitted, the applied \
+                    nameserver line is";
+        omitted(text, &config.servers);
+    }
+    if limit_searches(&mut config.searches, SEARCHES_MAX) {
+        let text = "Search Line limits were exceeded, some search paths have been omitted, the applied \
+                    search line is";
+        omitted(text, &config.searches);
+    }
+    (config, warnings)
+}
+
+/// Returns a warning for the node if pods cannot get all search domains of the host's resolv.conf.
+pub fn check_host(options: &Options, host: &str) -> Option<String> {
+    let count_max = SEARCHES_MAX - CLUSTER_SEARCHES;
+    limit_searches(&mut parse(host).searches, count_max).then(|| {
+        format!(
+            "The search line of {} exceeds {count_max} domains, {SUBDOMAIN_BYTES_MAX} characters per domain or \
+             {SEARCH_BYTES_MAX} characters in total",
+            options.resolv_conf.display()
+        )
+    })
 }
 
 fn cluster(namespace: &str, options: &Options, host: DnsConfig) -> DnsConfig {
@@ -33,7 +76,7 @@ fn cluster(namespace: &str, options: &Options, host: DnsConfig) -> DnsConfig {
     let own = [format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()];
     DnsConfig {
         servers: options.cluster_dns.iter().map(ToString::to_string).collect(),
-        searches: unique(own.into_iter().chain(host.searches)),
+        searches: unique(own.into_iter().filter(|_| !domain.is_empty()).chain(host.searches)),
         options: vec!["ndots:5".into()],
     }
 }
@@ -45,26 +88,45 @@ fn with_own(pod: &Pod, mut config: DnsConfig) -> DnsConfig {
     config.searches = unique(config.searches.into_iter().chain(own.searches.into_iter().flatten()));
     for option in own.options.into_iter().flatten() {
         let Some(name) = option.name else { continue };
-        config.options.retain(|present| present.split(':').next() != Some(&name));
-        config.options.push(option.value.map_or(name.clone(), |value| format!("{name}:{value}")));
+        let value = option.value.filter(|value| !value.is_empty());
+        set_option(&mut config.options, &value.map_or(name.clone(), |value| format!("{name}:{value}")));
     }
-    config.servers.truncate(SERVERS_MAX);
-    config.searches.truncate(SEARCHES_MAX);
     config
 }
 
+/// Adds an option such as `ndots:2`, replacing any with the same name.
+fn set_option(options: &mut Vec<String>, option: &str) {
+    options.retain(|present| present.split(':').next() != option.split(':').next());
+    options.push(option.to_owned());
+}
+
+/// Removes the search domains that exceed a limit, and returns whether there were any.
+fn limit_searches(searches: &mut Vec<String>, count_max: usize) -> bool {
+    let before = searches.len();
+    searches.truncate(count_max);
+    searches.retain(|domain| domain.len() <= SUBDOMAIN_BYTES_MAX);
+    while searches.join(" ").len() > SEARCH_BYTES_MAX {
+        searches.pop();
+    }
+    searches.len() < before
+}
+
+/// Parses a resolv.conf. Like the kubelet, this ignores `domain` lines.
 fn parse(text: &str) -> DnsConfig {
     let mut config = DnsConfig::default();
     for line in text.lines() {
         let mut words = line.split_whitespace();
         match words.next() {
             Some("nameserver") => config.servers.extend(words.next().map(ToOwned::to_owned)),
-            Some("search" | "domain") => config.searches = words.map(ToOwned::to_owned).collect(),
-            Some("options") => config.options = words.map(ToOwned::to_owned).collect(),
+            Some("search") => {
+                let domains = words.map(|domain| domain.strip_suffix('.').unwrap_or(domain));
+                config.searches =
+                    domains.filter(|domain| !domain.is_empty()).map(ToOwned::to_owned).collect();
+            }
+            Some("options") => words.for_each(|option| set_option(&mut config.options, option)),
             _ => {}
         }
     }
-    config.searches.retain(|domain| domain != ".");
     config
 }
 
@@ -83,7 +145,7 @@ mod tests {
     use k8s_openapi::api::core::v1::Pod;
     use serde_json::{Value, json};
 
-    use super::{Options, of};
+    use super::{Options, check_host, of};
 
     const HOST: &str = "# made by hand\nnameserver 9.9.9.9\nsearch corp.example\noptions timeout:1\n";
 
@@ -91,7 +153,7 @@ mod tests {
         let pod: Pod =
             serde_json::from_value(json!({"metadata": {"namespace": "shop"}, "spec": spec})).unwrap();
         let options = Options { cluster_dns: vec!["10.96.0.10".parse().unwrap()], ..Options::default() };
-        let config = of(&pod, &options, HOST);
+        let (config, _) = of(&pod, &options, HOST);
         (config.servers, config.searches, config.options)
     }
 
@@ -120,11 +182,41 @@ mod tests {
 
     #[test]
     fn custom_config_is_merged_or_used_alone() {
-        let own = json!({"nameservers": ["1.1.1.1"], "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]});
+        let own = json!({"nameservers": ["1.1.1.1"], "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}, {"name": "use-vc", "value": ""}]});
         let (servers, _, options) = lines(json!({"containers": [], "dnsConfig": own.clone()}));
         assert_eq!(servers, ["10.96.0.10", "1.1.1.1"]);
-        assert_eq!(options, ["ndots:2", "edns0"]);
+        assert_eq!(options, ["ndots:2", "edns0", "use-vc"]);
         let (servers, searches, _) = lines(json!({"containers": [], "dnsPolicy": "None", "dnsConfig": own}));
         assert_eq!((servers, searches), (vec!["1.1.1.1".to_owned()], vec![]));
+    }
+
+    #[test]
+    fn host_options_are_merged_and_the_domain_line_is_ignored() {
+        let config = super::parse("search a. . b\ndomain c\noptions timeout:1 edns0\noptions timeout:2\n");
+        assert_eq!(config.searches, ["a", "b"]);
+        assert_eq!(config.options, ["edns0", "timeout:2"]);
+    }
+
+    #[test]
+    fn settings_that_cannot_be_applied_are_reported() {
+        let search = |count: usize, length: usize| {
+            (0..count).fold("search".to_owned(), |line, n| format!("{line} {n:0>length$}"))
+        };
+        let servers = "nameserver a\nnameserver b\nnameserver c\nnameserver d".to_owned();
+        let options = Options { cluster_dns: Vec::new(), ..Options::default() };
+        for (policy, host, counts, reason) in [
+            ("Default", search(32, 9), (0, 32), ""),
+            ("Default", search(33, 9), (0, 32), "DNSConfigForming"),
+            ("Default", search(1, 254), (0, 0), "DNSConfigForming"),
+            ("Default", search(9, 253), (0, 8), "DNSConfigForming"),
+            ("Default", servers, (3, 0), "DNSConfigForming"),
+            ("ClusterFirst", search(1, 9), (0, 1), "MissingClusterDNS"),
+        ] {
+            let pod = json!({"spec": {"containers": [], "dnsPolicy": policy}});
+            let (config, warnings) = of(&serde_json::from_value(pod).unwrap(), &options, &host);
+            assert_eq!((config.servers.len(), config.searches.len()), counts, "{host}");
+            assert_eq!(warnings.iter().map(|warning| warning.0).collect::<String>(), reason, "{host}");
+        }
+        assert_eq!([29, 30].map(|count| check_host(&options, &search(count, 9)).is_some()), [false, true]);
     }
 }

@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
-    cgroup, error::TearDownError, hosts, plan::Outcome, qos_cgroups, sandbox as sandbox_config, start,
+    cgroup, dns, error::TearDownError, hosts, plan::Outcome, qos_cgroups, sandbox as sandbox_config, start,
 };
 use crate::{
     cri::{self, v1},
@@ -138,7 +138,11 @@ async fn create_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result
         let described = Arc::new(Pod { metadata: pod.metadata.clone(), ..Pod::default() });
         log_archive::describe(shared, vec![described]).await;
     }
-    let mut config = sandbox_config::config(pod, &shared.options, attempt, &resolv_conf, users);
+    let (dns, warnings) = dns::of(pod, &shared.options, &resolv_conf);
+    for (reason, message) in warnings {
+        shared.events(pod).warning(reason, message);
+    }
+    let mut config = sandbox_config::config(pod, &shared.options, attempt, dns, users);
     config.linux.get_or_insert_default().resources = Some(cgroup::of_pod(shared, pod));
     shared.runtime.run_sandbox(config, &handler).await?;
     qos_cgroups::apply(shared);

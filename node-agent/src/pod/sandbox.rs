@@ -4,20 +4,19 @@ use std::collections::HashMap;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{dns, hosts, resources, security};
+use super::{hosts, resources, security};
 use crate::{
     cri::{labels, v1},
     options::Options,
     spec,
 };
 
-/// Returns a pod's sandbox configuration. `resolv_conf` is the content of the host's resolver configuration,
-/// and `users` is the pod's user namespace.
+/// Returns a pod's sandbox configuration. `users` is the pod's user namespace.
 pub fn config(
     pod: &Pod,
     options: &Options,
     attempt: u32,
-    resolv_conf: &str,
+    dns: v1::DnsConfig,
     users: Option<v1::UserNamespace>,
 ) -> v1::PodSandboxConfig {
     let (name, namespace, uid) = (spec::name(pod), spec::namespace(pod), spec::uid(pod));
@@ -35,7 +34,7 @@ pub fn config(
         }),
         hostname,
         log_directory: options.pod_log_dir(namespace, name, uid).to_string_lossy().into_owned(),
-        dns_config: Some(dns::of(pod, options, resolv_conf)),
+        dns_config: Some(dns),
         port_mappings: port_mappings(pod),
         labels: spec::labels(&pod.metadata).clone().into_iter().chain(identity_labels(pod)).collect(),
         annotations: spec::annotations(&pod.metadata).clone().into_iter().collect(),

@@ -16,7 +16,7 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    ConfigError, cgroup,
+    ConfigError, cgroup, dns,
     events::Events,
     hook, hosts,
     kill::Kill,
@@ -29,7 +29,7 @@ use crate::{
     cri::{labels, v1},
     device, dra, env,
     gc::log_links::Link,
-    limits,
+    host, limits,
     references::PodReferences,
     shared::Shared,
     spec, volume,
@@ -346,8 +346,10 @@ impl Start {
 
     fn hosts_file(&self, pod_dir: &Path) -> io::Result<PathBuf> {
         let path = pod_dir.join("etc-hosts");
-        // Treat a missing hosts file as empty.
-        let host = fs::read_to_string("/etc/hosts").unwrap_or_default();
+        let host = match spec::host_network(&self.pod) {
+            true => host::read_system_file(Path::new("/etc/hosts"))?,
+            false => String::new(),
+        };
         let text = hosts::file(&self.pod, &self.pod_ips, &self.shared.options.cluster_domain, &host);
         write_mounted_file(&path, &text, 0o644)?;
         Ok(path)
@@ -381,7 +383,8 @@ impl Start {
     pub(super) fn sandbox_config(&self, users: Option<v1::UserNamespace>) -> v1::PodSandboxConfig {
         // Pass an empty `resolv.conf`, because the runtime uses the DNS configuration of the existing
         // sandbox.
-        sandbox::config(&self.pod, &self.shared.options, self.sandbox_attempt, "", users)
+        let (dns, _) = dns::of(&self.pod, &self.shared.options, "");
+        sandbox::config(&self.pod, &self.shared.options, self.sandbox_attempt, dns, users)
     }
 
     fn users(&self) -> Result<Option<v1::UserNamespace>, ConfigError> {
