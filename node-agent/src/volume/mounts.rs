@@ -222,10 +222,10 @@ fn open_inside(root: &Path, sub: &str) -> Result<OwnedFd, Error> {
         _ => Error::PrepareSubPath(sub.to_owned(), e),
     };
     let parts = normalize_relative(sub).ok_or_else(|| Error::InvalidSubPath(sub.to_owned()))?;
-    let root = lookup::directory(root).map_err(|e| failed(e.into()))?;
+    let top = lookup::directory(root).map_err(|e| failed(e.into()))?;
     // New directories inherit the mode of the volume's root.
-    let mode = fstat(&root).map_err(|e| failed(e.into()))?.st_mode & 0o7777;
-    let open = |path: &Path| lookup::beneath(&root, path, OFlags::empty());
+    let mode = fstat(&top).map_err(|e| failed(e.into()))?.st_mode & 0o7777;
+    let open = |path: &Path| lookup::beneath(&top, path, OFlags::empty());
     let mut path = PathBuf::from(".");
     let mut at = open(&path).map_err(|e| failed(e.into()))?;
     for part in parts.components() {
@@ -235,11 +235,22 @@ fn open_inside(root: &Path, sub: &str) -> Result<OwnedFd, Error> {
                 tree::create(at.as_fd(), Path::new(part.as_os_str()), mode).map_err(failed)?;
                 open(&path)
             }
+            Err(Errno::XDEV) => {
+                path = resolve_on_host(root, &path).ok_or_else(|| Error::SubPathEscapes(sub.to_owned()))?;
+                open(&path)
+            }
             opened => opened,
         }
         .map_err(|e| failed(e.into()))?;
     }
     Ok(at)
+}
+
+/// Follows symlinks that the confined lookup refuses, such as `var/run -> /run` in a hostPath of `/`. Returns
+/// the target relative to `root`, if it is inside. The result is untrusted until it is opened beneath `root`.
+fn resolve_on_host(root: &Path, path: &Path) -> Option<PathBuf> {
+    let target = root.join(path).canonicalize().ok()?;
+    Some(Path::new(".").join(target.strip_prefix(root.canonicalize().ok()?).ok()?))
 }
 
 /// Bind-mounts a `subPath` at a location that containers cannot modify, and returns that location. Passing
@@ -364,6 +375,8 @@ mod tests {
         // A symlink may contain `..` as long as it stays inside the volume.
         symlink("../within", root.join("a/up")).unwrap();
         assert!(pin("a/up/c").is_ok() && root.join("a/c").is_dir());
+        symlink(root.join("a"), root.join("absolute")).unwrap();
+        assert!(pin("absolute/d").is_ok() && root.join("a/d").is_dir());
     }
 
     #[test]
