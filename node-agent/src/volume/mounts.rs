@@ -15,7 +15,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::{kubelet_layout, payload::normalize_relative, persistent};
+use super::{csi, kubelet_layout, payload::normalize_relative, persistent};
 use crate::{
     budget::{Budget, Exceeded},
     cri::v1,
@@ -141,15 +141,20 @@ fn one(
     let volume = volumes.iter().find(|v| v.name == mount.name);
     let volume = volume.ok_or_else(|| Error::NoVolume(mount.name.clone()))?;
     let root = super::root(pod_dir, volume);
-    // Relabel only agent-managed paths. Other host files must keep their SELinux labels.
     let is_managed = pod_dir.ancestors().nth(2).is_some_and(|agent| root.starts_with(agent));
-    let selinux_relabel = is_managed && volume.host_path.is_none();
     // Fail if the data is missing. Otherwise, the runtime would create an empty directory for a restarting
     // container. The claim's symlink is missing too if a refresh has found it stale.
     let is_claim = super::plugin(volume) == persistent::PLUGIN;
-    if is_claim && (is_managed || kubelet_layout::is_local(&super::path(pod_dir, volume))) && !root.exists() {
+    let is_local = is_claim && kubelet_layout::is_local(&super::path(pod_dir, volume));
+    if is_claim && (is_managed || is_local) && !root.exists() {
         return Err(Error::DataMissing(mount.name.clone()));
     }
+    // A pod's private SELinux label would lock out the other users of a host path, an NFS export or a volume
+    // that the pod only reads.
+    let selinux_relabel = match is_claim {
+        true => (is_local || csi::layout::is_csi_path(&root)) && !super::is_read_only(volume),
+        false => volume.host_path.is_none() && volume.nfs.is_none(),
+    };
     let host = match sub {
         Some(sub) => bind_sub_path(kernel, &root, sub, place)?,
         None => root,
@@ -297,6 +302,35 @@ mod tests {
         let (container, pod_dir) = (&spec::regular(&pod)[0], Path::new("/agent/pods/u"));
         let mounts = of(&pod, container, pod_dir, &[], &Images::new(), &Fake::default()).unwrap();
         assert_eq!(mounts.iter().map(|mount| mount.selinux_relabel).collect::<Vec<_>>(), [true, false]);
+    }
+
+    #[test]
+    fn only_writable_local_and_csi_claims_are_relabeled() {
+        for (target, is_local, read_only, expected) in [
+            ("disk/pv", true, false, true),
+            ("disk/pv", true, true, false),
+            ("agent/pods/u/volumes/kubernetes.io~csi/pv/mount", false, false, true),
+            ("agent/pods/u/volumes/kubernetes.io~csi/pv/mount", false, true, false),
+            ("agent/nfs", false, false, false),
+        ] {
+            let container =
+                serde_json::json!({"name": "a", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+            let claim = serde_json::json!({"claimName": "c", "readOnly": read_only});
+            let volume = serde_json::json!({"name": "v", "persistentVolumeClaim": claim});
+            let pod = serde_json::json!({"spec": {"containers": [container], "volumes": [volume]}});
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            let dir = tempfile::tempdir().unwrap();
+            let (pod_dir, data) = (dir.path().join("agent/pods/u"), dir.path().join(target));
+            let at = pod_dir.join("volumes/kubernetes.io~persistent-volume-claim/v");
+            std::fs::create_dir_all(&data).unwrap();
+            std::fs::create_dir_all(at.parent().unwrap()).unwrap();
+            symlink(&data, &at).unwrap();
+            if is_local {
+                kubelet_layout::record(&at, Path::new("pv")).unwrap();
+            }
+            let mounts = of(&pod, &spec::regular(&pod)[0], &pod_dir, &[], &Images::new(), &Fake::default());
+            assert_eq!(mounts.unwrap()[0].selinux_relabel, expected, "{target} {read_only}");
+        }
     }
 
     #[test]
