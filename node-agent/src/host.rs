@@ -73,6 +73,8 @@ pub trait Host: Send + Sync + 'static {
 
     /// Returns the pod's user namespace, if it requests one.
     fn user_namespace(&self, options: &Options, pod: &Pod) -> io::Result<Option<v1::UserNamespace>>;
+    /// Returns the supplemental groups that the pod's volumes grant.
+    fn volume_groups(&self, options: &Options, pod: &Pod) -> io::Result<Vec<i64>>;
     /// Creates a sandbox's directories and returns the host's resolver configuration.
     async fn prepare_sandbox(&self, options: &Options, pod: &Pod) -> io::Result<String>;
     /// Creates a container's files and returns its mounts and devices.
@@ -184,6 +186,10 @@ impl Host for Local {
 
     fn user_namespace(&self, options: &Options, pod: &Pod) -> io::Result<Option<v1::UserNamespace>> {
         users::of(pod, options)
+    }
+
+    fn volume_groups(&self, options: &Options, pod: &Pod) -> io::Result<Vec<i64>> {
+        persistent::groups(pod, &options.pod_dir(spec::uid(pod)))
     }
 
     async fn prepare_sandbox(&self, options: &Options, pod: &Pod) -> io::Result<String> {

@@ -119,6 +119,10 @@ impl Host for Machine {
         Ok(None)
     }
 
+    fn volume_groups(&self, _: &Options, _: &Pod) -> io::Result<Vec<i64>> {
+        Ok(Vec::new())
+    }
+
     async fn prepare_sandbox(&self, _: &Options, _: &Pod) -> io::Result<String> {
         Ok(String::new())
     }

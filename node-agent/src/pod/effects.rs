@@ -10,7 +10,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
-    cgroup, dns, error::TearDownError, hosts, plan::Outcome, qos_cgroups, sandbox as sandbox_config, start,
+    cgroup, dns, error::TearDownError, hosts, plan::Outcome, qos_cgroups, sandbox as sandbox_config,
+    security, start,
 };
 use crate::{
     cri::{self, v1},
@@ -143,7 +144,10 @@ async fn create_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result
         shared.events(pod).warning(reason, message);
     }
     let mut config = sandbox_config::config(pod, &shared.options, attempt, dns, users);
-    config.linux.get_or_insert_default().resources = Some(cgroup::of_pod(shared, pod));
+    let linux = config.linux.get_or_insert_default();
+    let granted = shared.host.volume_groups(&shared.options, pod).map_err(failed)?;
+    security::add_groups(&mut linux.security_context.get_or_insert_default().supplemental_groups, granted);
+    linux.resources = Some(cgroup::of_pod(shared, pod));
     shared.runtime.run_sandbox(config, &handler).await?;
     qos_cgroups::apply(shared);
     Ok(())

@@ -15,6 +15,8 @@ pub enum ConfigError {
     Annotation { key: &'static str, expected: &'static str },
     #[error("user namespace")]
     UserNamespace(#[source] io::Error),
+    #[error("read the groups of the pod's volumes")]
+    VolumeGroups(#[source] io::Error),
     #[error("write the pod's hosts file")]
     HostsFile(#[source] io::Error),
     #[error("create the termination message file")]

@@ -105,6 +105,15 @@ pub fn supplemental_groups(pod: &Pod) -> Vec<i64> {
     context.supplemental_groups.into_iter().flatten().chain(context.fs_group).collect()
 }
 
+/// Adds the groups that a pod's volumes grant to its supplemental groups.
+pub fn add_groups(groups: &mut Vec<i64>, granted: Vec<i64>) {
+    for group in granted {
+        if !groups.contains(&group) {
+            groups.push(group);
+        }
+    }
+}
+
 /// The sandbox's security context.
 pub fn sandbox(pod: &Pod, users: Option<v1::UserNamespace>) -> v1::LinuxSandboxSecurityContext {
     let context = of_pod(pod);

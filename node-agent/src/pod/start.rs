@@ -246,6 +246,8 @@ impl Start {
         let users = self.users()?;
         let mut security =
             security::container(&self.pod, container, &user, users.clone(), &self.shared.options)?;
+        let granted = self.shared.host.volume_groups(&self.shared.options, &self.pod);
+        security::add_groups(&mut security.supplemental_groups, granted.map_err(ConfigError::VolumeGroups)?);
         if let (Some(target), Some(options)) = (&self.target, &mut security.namespace_options) {
             target.share_processes(options)?;
         }

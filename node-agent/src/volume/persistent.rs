@@ -24,6 +24,8 @@ use crate::{limits, shared::Shared, spec, sys::Kernel};
 
 /// The plugin name in the directory path of a pod's claims.
 pub const PLUGIN: &str = "persistent-volume-claim";
+/// PersistentVolume annotation: a supplemental group for the pods that use the volume.
+const GROUP: &str = "pv.beta.kubernetes.io/gid";
 
 /// The storage that backs a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,6 +136,16 @@ async fn provide(
     let claim = volumes::claim_of(pod, volume).unwrap_or_default();
     let found = tokio::time::timeout(limits::REFERENCE_TIMEOUT, find(shared, pod, volume, &claim)).await;
     let found = found.map_err(|_| Error::ClaimTimeout(claim.clone()))??;
+    if let Some(group) = volumes::annotation(&found.metadata, GROUP).and_then(|id| id.parse::<i64>().ok()) {
+        let path = group_file(&shared.options.pod_dir(spec::uid(pod)), volume);
+        let record = move || {
+            let created = path.parent().map_or(Ok(()), fs::create_dir_all);
+            created
+                .and_then(|()| durable_file::write(&path, group.to_string()))
+                .map_err(|e| Error::File(path, e))
+        };
+        tokio::task::spawn_blocking(record).await??;
+    }
     if let Some(of_driver) = csi::volume::Volume::of_persistent(&found, super::is_read_only(volume)) {
         let source = of_csi(shared, pod, &of_driver, cancel).await?;
         Box::pin(csi::maintenance::grow_published(shared, pod, volume, &of_driver)).await;
@@ -160,6 +172,24 @@ async fn provide(
         tokio::task::spawn_blocking(record).await??;
     }
     Ok(source)
+}
+
+/// Returns the supplemental groups that a pod's PersistentVolumes grant, once its volumes are set up.
+pub fn groups(pod: &Pod, pod_dir: &Path) -> io::Result<Vec<i64>> {
+    let mut groups = Vec::new();
+    for volume in spec::of(pod).volumes.iter().flatten().filter(|volume| super::plugin(volume) == PLUGIN) {
+        match fs::read_to_string(group_file(pod_dir, volume)) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+            text => groups.push(text?.parse::<i64>().map_err(io::Error::other)?),
+        }
+    }
+    Ok(groups)
+}
+
+/// Returns the file that records a volume's [`GROUP`], so that containers can restart without the API server.
+/// It cannot collide with a volume's path, because volume names contain no dots.
+fn group_file(pod_dir: &Path, volume: &Volume) -> PathBuf {
+    super::path(pod_dir, volume).with_extension("pv~gid")
 }
 
 async fn of_csi(

@@ -126,3 +126,24 @@ async fn data_of_a_claim_outlives_its_pod() {
     .await;
     assert_eq!(std::fs::read_to_string(data.join("row")).unwrap(), "1");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_persistent_volume_can_grant_a_group() {
+    let node = Node::start().await;
+    let claim = json!({"metadata": {"name": "c", "namespace": "default"}, "spec": {"volumeName": "pv"}});
+    let claim = node.client.create::<PersistentVolumeClaim>(&serde_json::from_value(claim).unwrap()).await;
+    let uid = claim.unwrap().metadata.uid;
+    let bound = json!({"status": {"phase": "Bound"}});
+    node.client.namespaced::<PersistentVolumeClaim>("default").merge_status("c", &bound).await.unwrap();
+    let volume = json!({
+        "metadata": {"name": "pv", "annotations": {"pv.beta.kubernetes.io/gid": "1234"}},
+        "spec": {"hostPath": {"path": node.dir.path()}, "claimRef": {"uid": uid}},
+    });
+    node.client.create::<PersistentVolume>(&serde_json::from_value(volume).unwrap()).await.unwrap();
+    let web = json!({"name": "web", "image": "web:1", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
+    node.create(json!({"containers": [web], "volumes": volumes})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    let security = node.runtime.config("web").unwrap().linux.unwrap().security_context.unwrap();
+    assert_eq!(security.supplemental_groups, [1234]);
+}

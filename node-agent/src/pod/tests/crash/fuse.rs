@@ -138,6 +138,7 @@ fused! { Host
         read load_record(options: &Options, uid: &str) -> Option<Record>;
         read local_volumes(options: &Options) -> Option<volume::local::Directory>;
         read termination_message(container: &observed::Container, file: &Path, log: &Path) -> String;
+        read volume_groups(options: &Options, pod: &Pod) -> io::Result<Vec<i64>>;
         write save_record(options: &Options, uid: &str, record: &Record) -> io::Result<()>;
         write user_namespace(options: &Options, pod: &Pod) -> io::Result<Option<v1::UserNamespace>>;
         write prepare_container(start: &Start, of: &Container, env: &[(String, String)], images: &Images)
