@@ -141,7 +141,9 @@ impl Start {
         let container = &*container;
         let pulled = self.cancel_pull.run_until_cancelled(self.images(container, events)).await;
         let (image, volumes) = pulled.ok_or_else(cancelled)??;
-        let mut config = self.config(container, &image, &volumes).await?;
+        // Devices come first, because commands and `subPathExpr` can reference their variables.
+        let given = self.cancel.run_until_cancelled(Box::pin(self.devices(container))).await;
+        let config = self.config(container, &image, &volumes, given.ok_or_else(cancelled)??).await?;
         // An OCI runtime configuration is JSON and cannot carry other bytes. Refusing to start would break
         // pods whose `envFrom` includes a binary key that they never read.
         if let Some(lossy) = config.envs.iter().find(|one| one.value.contains(char::REPLACEMENT_CHARACTER)) {
@@ -152,8 +154,6 @@ impl Start {
             );
             events.container_warning(&self.name, "InvalidEnvironmentVariableValue", text);
         }
-        let given = self.cancel.run_until_cancelled(Box::pin(self.devices(container, &mut config))).await;
-        given.ok_or_else(cancelled)??;
         self.cancel.run_until_cancelled(self.isolate(events)).await;
         if self.cancel.is_cancelled() {
             return Err(cancelled());
@@ -175,18 +175,15 @@ impl Start {
         self.post_start(container, &id, events).await
     }
 
-    /// Adds the container's devices from device plugins and ResourceClaims.
-    async fn devices(
-        &self,
-        container: &Container,
-        config: &mut v1::ContainerConfig,
-    ) -> Result<(), ConfigError> {
-        device::allocate::add_devices(&self.shared, &self.pod, &self.name, config).await?;
+    /// Returns the part of the container's configuration that device plugins and ResourceClaims provide.
+    async fn devices(&self, container: &Container) -> Result<v1::ContainerConfig, ConfigError> {
+        let mut config = v1::ContainerConfig::default();
+        device::allocate::add_devices(&self.shared, &self.pod, &self.name, &mut config).await?;
         let claims = self.shared.dra.claims(spec::uid(&self.pod));
         let names =
             dra::claim::devices(&self.pod, container, &claims)?.into_iter().flat_map(|used| &used.device.cdi);
         config.cdi_devices.extend(names.map(|name| v1::CdiDevice { name: name.clone() }));
-        Ok(())
+        Ok(config)
     }
 
     /// Waits until the pod's network policies are enforced, before any container runs (invariant N3).
@@ -238,10 +235,12 @@ impl Start {
         container: &Container,
         image: &v1::Image,
         volumes: &volume::mounts::Images,
+        given: v1::ContainerConfig,
     ) -> Result<v1::ContainerConfig, ConfigError> {
         self.hold.synced().await?;
         self.services_synced().await?;
-        let variables = self.variables(container)?;
+        let mut variables = self.variables(container)?;
+        add_missing(&mut variables, given.envs.into_iter().map(|one| (one.key, one.value)), |one| &one.0);
         let user = ImageUser::of(image);
         let users = self.users()?;
         let mut security =
@@ -251,7 +250,7 @@ impl Start {
         if let (Some(target), Some(options)) = (&self.target, &mut security.namespace_options) {
             target.share_processes(options)?;
         }
-        let (mut mounts, devices) =
+        let (mut mounts, mut devices) =
             self.shared.host.prepare_container(self, container, &variables, volumes)?;
         if let Some(users) = users {
             // Use ID-mapped mounts, so that files keep their numeric owners inside the user namespace.
@@ -259,6 +258,8 @@ impl Start {
                 (mount.uid_mappings, mount.gid_mappings) = (users.uids.clone(), users.gids.clone());
             }
         }
+        add_missing(&mut mounts, given.mounts, |mount| &mount.container_path);
+        add_missing(&mut devices, given.devices, |device| &device.container_path);
         let budget = Budget::of_container("the command and its arguments", &self.pod);
         let known = env::by_name(&variables);
         let expand = |list: &Option<Vec<String>>| {
@@ -272,7 +273,7 @@ impl Start {
             args: expand(&container.args)?,
             working_dir: container.working_dir.clone().unwrap_or_default(),
             labels: self.labels(),
-            annotations: self.annotations(container, volumes),
+            annotations: given.annotations.into_iter().chain(self.annotations(container, volumes)).collect(),
             log_path: log_path(&self.name, self.restarts),
             stdin: container.stdin.unwrap_or(false),
             stdin_once: container.stdin_once.unwrap_or(false),
@@ -284,6 +285,7 @@ impl Start {
             envs: variables.into_iter().map(|(key, value)| v1::KeyValue { key, value }).collect(),
             mounts,
             devices,
+            cdi_devices: given.cdi_devices,
             ..v1::ContainerConfig::default()
         })
     }
@@ -398,6 +400,15 @@ pub(super) fn cancelled() -> Failure {
     Failure::new(Reason::Canceled, "the pod is being stopped")
 }
 
+/// Appends a device plugin's settings, except those that the container has itself.
+fn add_missing<T>(own: &mut Vec<T>, given: impl IntoIterator<Item = T>, key: impl Fn(&T) -> &String) {
+    for item in given {
+        if !own.iter().any(|known| key(known) == key(&item)) {
+            own.push(item);
+        }
+    }
+}
+
 pub(super) fn image_spec(image: &v1::Image, requested: &str) -> v1::ImageSpec {
     let reference = if image.id.is_empty() { requested } else { &image.id };
     v1::ImageSpec {
@@ -465,5 +476,13 @@ mod tests {
         mknodat(CWD, &path, FileType::Fifo, Mode::RWXU, 0).unwrap();
         write_mounted_file(&path, "", 0o644).unwrap_err();
         mounted_file_options().read(true).open(&path).unwrap();
+    }
+
+    #[test]
+    fn settings_of_the_container_override_those_of_a_device_plugin() {
+        let pair = |name: &str, value: u8| (name.to_owned(), value);
+        let mut own = vec![pair("A", 1)];
+        add_missing(&mut own, [pair("A", 2), pair("B", 2)], |one| &one.0);
+        assert_eq!(own, [pair("A", 1), pair("B", 2)]);
     }
 }
