@@ -90,6 +90,20 @@ impl Start {
         records.allows(reference, image, &proofs)
     }
 
+    /// Records a warning if the pod names image pull Secrets that do not exist.
+    pub(super) fn report_missing_pull_secrets(&self, events: &Events) {
+        let names = spec::of(&self.pod).image_pull_secrets.iter().flatten().map(|r| r.name.as_str());
+        let missing: Vec<&str> =
+            names.filter(|name| !name.is_empty() && matches!(self.hold.secret(name), Ok(None))).collect();
+        if !missing.is_empty() {
+            let text = format!(
+                "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
+                missing.join(", ")
+            );
+            events.warning("FailedToRetrieveImagePullSecret", text);
+        }
+    }
+
     async fn own_credentials(&self, reference: &Reference) -> Vec<Credentials> {
         let names = spec::of(&self.pod).image_pull_secrets.as_deref().unwrap_or_default();
         if !names.is_empty() {

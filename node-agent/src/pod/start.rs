@@ -118,6 +118,7 @@ impl Start {
     pub async fn run(self) -> Result<(), Failure> {
         let events = self.shared.events(&self.pod);
         let outcome = Box::pin(self.steps(&events)).await;
+        self.report_missing_pull_secrets(&events);
         if let Err(failure) = &outcome
             && failure.reason != Reason::Canceled
         {

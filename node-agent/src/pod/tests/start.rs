@@ -242,3 +242,12 @@ async fn a_binary_secret_in_a_variable_is_reported() {
     node.wait_for_event("InvalidEnvironmentVariableValue", "variable KEY").await;
     node.wait_for_pod("ready", is_ready).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_pull_secret_is_reported() {
+    let node = Node::start().await;
+    let web = json!({"name": "web", "image": "web:1"});
+    node.create(json!({"containers": [web], "imagePullSecrets": [{"name": "login"}]})).await;
+    node.wait_for_event("FailedToRetrieveImagePullSecret", "(login)").await;
+    node.wait_for_pod("ready", is_ready).await;
+}
