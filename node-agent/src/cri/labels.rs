@@ -26,6 +26,8 @@ pub const RESOURCES: &str = "io.kontiki.container.resources";
 pub const VOLUME_IMAGES: &str = "io.kontiki.container.volumeImages";
 /// Annotation: the preStop hook as JSON, used when the Pod object is no longer available.
 pub const PRE_STOP: &str = "io.kubernetes.container.preStopHandler";
+/// Annotation: present if `recursiveReadOnly: IfPossible` fell back to plain read-only mounts. Kontiki-specific.
+pub const PLAIN_READ_ONLY: &str = "io.kontiki.container.plainReadOnly";
 /// Annotation: the pod's grace period in seconds, used when the Pod object is no longer available.
 pub const GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
 /// Annotation: how many times all of the pod's containers had been restarted together when this container was

@@ -21,6 +21,8 @@ pub enum ConfigError {
     HostsFile(#[source] io::Error),
     #[error("create the termination message file")]
     TerminationFile(#[source] io::Error),
+    #[error("query the features of the runtime")]
+    Features(#[source] cri::Error),
     #[error(transparent)]
     Budget(#[from] budget::Exceeded),
     #[error(transparent)]

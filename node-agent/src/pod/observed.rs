@@ -73,6 +73,8 @@ pub struct Container {
     pub hash: String,
     /// Whether the termination message may fall back to the log.
     pub log_fallback: bool,
+    /// Whether `recursiveReadOnly: IfPossible` fell back to plain read-only mounts.
+    pub plain_read_only: bool,
     /// The applied resources. `None` if the agent that started the container did not record them.
     pub resources: Option<ResourceRequirements>,
     /// The user that the container runs as.
@@ -201,6 +203,7 @@ fn container(listed: &v1::Container, status: v1::ContainerStatus) -> Container {
                 supplemental_groups: Some(user.supplemental_groups).filter(|groups| !groups.is_empty()),
             }),
         }),
+        plain_read_only: status.annotations.contains_key(labels::PLAIN_READ_ONLY),
         log_fallback: annotation(labels::TERMINATION_POLICY) == "FallbackToLogsOnError",
         reason: status.reason,
         message: status.message,

@@ -259,6 +259,14 @@ impl Start {
                 (mount.uid_mappings, mount.gid_mappings) = (users.uids.clone(), users.gids.clone());
             }
         }
+        let mut annotations = given.annotations;
+        annotations.extend(self.annotations(container, volumes));
+        if mounts.iter().any(|mount| mount.recursive_read_only)
+            && !self.supports_recursive_mounts().await.map_err(ConfigError::Features)?
+        {
+            volume::mounts::without_recursion(container, &mut mounts)?;
+            annotations.insert(labels::PLAIN_READ_ONLY.to_owned(), "true".to_owned());
+        }
         add_missing(&mut mounts, given.mounts, |mount| &mount.container_path);
         add_missing(&mut devices, given.devices, |device| &device.container_path);
         let budget = Budget::of_container("the command and its arguments", &self.pod);
@@ -274,7 +282,7 @@ impl Start {
             args: expand(&container.args)?,
             working_dir: container.working_dir.clone().unwrap_or_default(),
             labels: self.labels(),
-            annotations: given.annotations.into_iter().chain(self.annotations(container, volumes)).collect(),
+            annotations,
             log_path: log_path(&self.name, self.restarts),
             stdin: container.stdin.unwrap_or(false),
             stdin_once: container.stdin_once.unwrap_or(false),
@@ -289,6 +297,14 @@ impl Start {
             cdi_devices: given.cdi_devices,
             ..v1::ContainerConfig::default()
         })
+    }
+
+    async fn supports_recursive_mounts(&self) -> crate::cri::Result<bool> {
+        let name = self.shared.runtime.sandbox_status(&self.sandbox_id).await?.runtime_handler;
+        let handler = self.shared.runtime.handlers().await?.into_iter().find(|handler| handler.name == name);
+        Ok(handler
+            .and_then(|handler| handler.features)
+            .is_some_and(|features| features.recursive_read_only_mounts))
     }
 
     /// Waits for the initial list of Services, without which in-cluster clients cannot find the API server. A

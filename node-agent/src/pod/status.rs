@@ -176,7 +176,7 @@ fn container(
             seen.resources.clone().filter(|_| seen.state == State::Running).unwrap_or_else(given),
         ),
         user: seen.user.clone(),
-        volume_mounts: mounts(container),
+        volume_mounts: mounts(container, !seen.plain_read_only),
         ..ContainerStatus::default()
     };
     let previous = context.observed.previous(&container.name).filter(|p| p.state == State::Exited);
@@ -215,10 +215,10 @@ fn container(
     status
 }
 
-fn mounts(container: &ContainerSpec) -> Option<Vec<VolumeMountStatus>> {
+fn mounts(container: &ContainerSpec, may_recurse: bool) -> Option<Vec<VolumeMountStatus>> {
     let status = |mount: &VolumeMount| {
         let is_read_only = mount.read_only.unwrap_or(false);
-        let recursive = if is_recursive(mount) { "Enabled" } else { "Disabled" };
+        let recursive = if may_recurse && is_recursive(mount) { "Enabled" } else { "Disabled" };
         VolumeMountStatus {
             name: mount.name.clone(),
             mount_path: mount.mount_path.clone(),
@@ -242,7 +242,7 @@ fn absent_status(
         image: container.image.clone().unwrap_or_default(),
         state: Some(initial_state(context.pod)),
         started: Some(false),
-        volume_mounts: mounts(container),
+        volume_mounts: mounts(container, true),
         ..ContainerStatus::default()
     };
     let mut status = match before {

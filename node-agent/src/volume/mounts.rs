@@ -37,6 +37,8 @@ pub enum Error {
     DataMissing(String),
     #[error("device of volume {0:?}")]
     Device(String, #[source] io::Error),
+    #[error("volume {0:?} requested recursive read-only mode, but it is not supported by the runtime")]
+    NoRecursiveReadOnly(String),
     #[error("missing value for {0:?}")]
     MissingVariable(String),
     #[error("subPath {0:?} must be relative and may not contain '..'")]
@@ -127,6 +129,18 @@ fn of_image(sub: Option<String>, mount: &VolumeMount, image: &v1::ImageSpec) -> 
 /// Whether the mount requests recursive read-only mode.
 pub fn is_recursive(mount: &VolumeMount) -> bool {
     matches!(mount.recursive_read_only.as_deref(), Some("Enabled" | "IfPossible"))
+}
+
+/// Adapts a container's mounts to a runtime without recursive read-only mounts. Fails if one requires them.
+pub fn without_recursion(container: &Container, mounts: &mut [v1::Mount]) -> Result<(), Error> {
+    let mut requested = container.volume_mounts.iter().flatten();
+    if let Some(mount) = requested.find(|mount| mount.recursive_read_only.as_deref() == Some("Enabled")) {
+        return Err(Error::NoRecursiveReadOnly(mount.name.clone()));
+    }
+    for mount in mounts {
+        mount.recursive_read_only = false;
+    }
+    Ok(())
 }
 
 fn one(
@@ -497,5 +511,16 @@ mod tests {
         let (config, cache) = (Path::new(&mounts[0].host_path), Path::new(&mounts[1].host_path));
         assert!(config.join("var/cache").is_dir() && config.join("file").is_file());
         assert!(!config.join("../out").exists() && !cache.join("d").exists());
+    }
+
+    #[test]
+    fn only_an_optional_recursive_mount_falls_back() {
+        for (mode, expected) in [("IfPossible", Some(false)), ("Enabled", None)] {
+            let mount = VolumeMount { recursive_read_only: Some(mode.into()), ..VolumeMount::default() };
+            let container = Container { volume_mounts: Some(vec![mount]), ..Container::default() };
+            let mut mounts = [v1::Mount { recursive_read_only: true, ..v1::Mount::default() }];
+            let outcome = without_recursion(&container, &mut mounts);
+            assert_eq!(outcome.ok().map(|()| mounts[0].recursive_read_only), expected, "{mode}");
+        }
     }
 }

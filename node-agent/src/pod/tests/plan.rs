@@ -43,6 +43,7 @@ pub(super) fn container(pod: &Pod, name: &str, state: State, exit_code: i32) -> 
         image: String::new(),
         image_id: String::new(),
         hash: spec::container(pod, name).map(|(_, c)| spec::hash(&c)).unwrap_or_default(),
+        plain_read_only: false,
         log_fallback: false,
         resources: None,
         user: None,
