@@ -224,10 +224,13 @@ fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: u64) -> i6
         Qos::Burstable => {
             let of = |c: &Container| i128::from(request(c, "memory").map_or(0, Quantity::units));
             // Divide the pod-level request in excess of the container requests equally among the containers.
-            let (count, sum) =
-                spec::containers(pod).fold((0, 0), |(count, sum), (_, c)| (count + 1, sum + of(c)));
-            let beyond = i128::from(pod_level_request(pod, "memory").map_or(0, Quantity::units)) - sum;
-            let desired = of(container) + beyond.max(0) / i128::max(count, 1);
+            let count = i128::try_from(spec::containers(pod).count()).unwrap_or(1).max(1);
+            let sum = peak_total(pod, |c| Some(request(c, "memory").unwrap_or_default())).unwrap_or_default();
+            let beyond = i128::from(pod_level_request(pod, "memory").map_or(0, Quantity::units))
+                - i128::from(sum.units());
+            // A sidecar must not be killed before every container that it serves.
+            let floor = spec::regular(pod).iter().map(of).min().filter(|_| spec::is_sidecar(container));
+            let desired = of(container).max(floor.unwrap_or(0)) + beyond.max(0) / count;
             let share = 1000 * desired / i128::from(node_memory_bytes.max(1));
             let score = i64::try_from(1000 - share).unwrap_or(0);
             // Keep the score strictly between those of Guaranteed and BestEffort containers.
@@ -308,5 +311,16 @@ mod tests {
         assert_eq!((of_pod(&pod).cpu_quota, of_pod(&pod).memory_limit_in_bytes), (200_000, 1_040 << 20));
         let memory = |at: usize| of_container(&pod, &spec::regular(&pod)[at], 8 << 30).memory_limit_in_bytes;
         assert_eq!([memory(0), memory(1)], [1 << 30, 64 << 20]);
+    }
+
+    #[test]
+    fn a_sidecar_is_not_killed_before_all_regular_containers() {
+        let pod: Pod = serde_json::from_value(json!({"spec": {
+            "initContainers": [{"name": "setup"}, {"name": "proxy", "restartPolicy": "Always"}],
+            "containers": [{"name": "web", "resources": {"requests": {"memory": "512Mi"}}}],
+        }}))
+        .unwrap();
+        let scores = spec::containers(&pod).map(|(_, c)| of_container(&pod, c, 1 << 30).oom_score_adj);
+        assert_eq!(scores.collect::<Vec<_>>(), [999, 500, 500]);
     }
 }
