@@ -7,14 +7,14 @@
 pub mod mirror;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
     time::SystemTime,
 };
 
-use k8s_openapi::api::core::v1::{Pod, Toleration};
+use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Toleration, Volume};
 use tracing::warn;
 
 use crate::{limits, references, spec};
@@ -28,6 +28,9 @@ pub const MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// Static pods by their UID.
 pub type Pods = BTreeMap<String, Arc<Pod>>;
+
+/// Every file is read at each 20th check, even if it looks unchanged. Matches the kubelet's 20 seconds.
+const REREAD_CHECKS: u64 = 20;
 
 type Stamp = (SystemTime, u64);
 
@@ -48,6 +51,8 @@ enum Error {
     Incomplete,
     #[error("static pods cannot reference API objects")]
     References,
+    #[error("the name {0:?} is invalid or used twice")]
+    Name(String),
 }
 
 /// A directory of manifests.
@@ -55,37 +60,59 @@ enum Error {
 pub struct ManifestDirectory {
     path: PathBuf,
     node: String,
-    seen: Option<BTreeMap<PathBuf, Stamp>>,
+    /// The stamp and the last valid pod of each file.
+    files: BTreeMap<PathBuf, (Stamp, Option<Arc<Pod>>)>,
+    checks: u64,
+    reported: Option<Pods>,
 }
 
 impl ManifestDirectory {
     /// Creates a reader for a node's manifest directory, which need not exist.
     pub fn new(path: PathBuf, node: &str) -> Self {
-        Self { path, node: node.to_owned(), seen: None }
+        Self { path, node: node.to_owned(), files: BTreeMap::new(), checks: 0, reported: None }
     }
 
-    /// Returns all static pods if any file changed since the last call. Invalid manifests are logged and
-    /// skipped.
+    /// Returns all static pods if they changed since the last call. A file that cannot be read keeps its pod.
+    /// So does an invalid one until the next full read, because it may be half written.
     pub fn changed(&mut self) -> io::Result<Option<Pods>> {
         let present = stamps(&self.path)?;
-        if self.seen.as_ref() == Some(&present) {
+        let is_full = self.checks.is_multiple_of(REREAD_CHECKS);
+        self.checks += 1;
+        let mut before = std::mem::take(&mut self.files);
+        for (path, stamp) in present {
+            let (is_changed, mut kept) =
+                before.remove(&path).map_or((true, None), |(old, pod)| (old != stamp, pod));
+            if is_changed || is_full {
+                match read(&path).and_then(|bytes| pod(&bytes, &path.to_string_lossy(), &self.node)) {
+                    Ok(pod) => kept = Some(Arc::new(pod)),
+                    Err(why) if is_changed || matches!(why, Error::Read(_)) => {
+                        warn!(path = %path.display(), %why, "a static pod manifest is invalid");
+                    }
+                    Err(_) => kept = None,
+                }
+            }
+            self.files.insert(path, (stamp, kept));
+        }
+        // If several files define the same pod, the last one wins.
+        let all = self.files.values().filter_map(|(_, pod)| pod.as_ref());
+        let named: BTreeMap<_, _> = all.map(|pod| ((spec::namespace(pod), spec::name(pod)), pod)).collect();
+        let pods: Pods =
+            named.into_values().map(|pod| (spec::uid(pod).to_owned(), Arc::clone(pod))).collect();
+        if self.reported.as_ref().is_some_and(|reported| reported.keys().eq(pods.keys())) {
             return Ok(None);
         }
-        let mut pods = Pods::new();
-        for path in present.keys() {
-            let read = read(path).and_then(|bytes| pod(&bytes, &path.to_string_lossy(), &self.node));
-            match read {
-                Ok(pod) => drop(pods.insert(spec::uid(&pod).to_owned(), Arc::new(pod))),
-                Err(why) => warn!(path = %path.display(), %why, "a static pod manifest is invalid"),
-            }
-        }
-        self.seen = Some(present);
+        self.reported = Some(pods.clone());
         Ok(Some(pods))
     }
 }
 
-/// Returns the mtime and size of each non-hidden file in a directory.
+/// Returns the mtime and size of each non-hidden file in a directory, or of a single manifest.
 fn stamps(manifest_dir: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
+    if let Ok(meta) = fs::metadata(manifest_dir)
+        && meta.is_file()
+    {
+        return Ok(BTreeMap::from([(manifest_dir.to_owned(), (meta.modified()?, meta.len()))]));
+    }
     let entries = match fs::read_dir(manifest_dir) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
         entries => entries?,
@@ -123,7 +150,7 @@ fn pod(manifest: &[u8], source: &str, node: &str) -> Result<Pod, Error> {
     if spec::name(&pod).is_empty() || spec::regular(&pod).is_empty() {
         return Err(Error::Incomplete);
     }
-    if !references::of(&pod).is_empty() || spec::of(&pod).service_account_name.is_some() {
+    if has_references(&pod) {
         return Err(Error::References);
     }
     let uid = format!("{:032x}", hash(&[manifest, b"host:", node.as_bytes(), b"file:", source.as_bytes()]));
@@ -143,8 +170,57 @@ fn pod(manifest: &[u8], source: &str, node: &str) -> Result<Pod, Error> {
         effect: Some("NoExecute".into()),
         ..Toleration::default()
     };
-    spec.tolerations.get_or_insert_default().push(anything);
-    Ok(pod)
+    let tolerations = spec.tolerations.get_or_insert_default();
+    if !tolerations.contains(&anything) {
+        tolerations.push(anything);
+    }
+    for volume in spec.volumes.iter_mut().flatten() {
+        if *volume == (Volume { name: volume.name.clone(), ..Volume::default() }) {
+            volume.empty_dir = Some(EmptyDirVolumeSource::default());
+        }
+    }
+    if spec.host_network == Some(true) {
+        let containers = spec.init_containers.iter_mut().flatten().chain(&mut spec.containers);
+        for port in containers.flat_map(|c| c.ports.iter_mut().flatten()) {
+            port.host_port = port.host_port.filter(|number| *number != 0).or(Some(port.container_port));
+        }
+    }
+    pod.status = None;
+    match invalid_name(&pod).map(str::to_owned) {
+        Some(name) => Err(Error::Name(name)),
+        None => Ok(pod),
+    }
+}
+
+/// Whether a pod needs an API object. No admission plugin or authorizer checks a static pod's references.
+fn has_references(pod: &Pod) -> bool {
+    let spec = spec::of(pod);
+    let needs_api = |volume: &Volume| {
+        let mut sources = volume.projected.iter().flat_map(|projected| projected.sources.iter().flatten());
+        volume.persistent_volume_claim.is_some()
+            || volume.ephemeral.is_some()
+            || volume.csi.is_some()
+            || sources.any(|source| source.downward_api.is_none())
+    };
+    !references::of(pod).is_empty()
+        || spec.service_account_name.iter().chain(&spec.service_account).any(|name| !name.is_empty())
+        || spec.resource_claims.as_ref().is_some_and(|claims| !claims.is_empty())
+        || spec.volumes.iter().flatten().any(needs_api)
+}
+
+/// Returns an invalid or duplicate name. These names become parts of paths on the node.
+fn invalid_name(pod: &Pod) -> Option<&str> {
+    let containers: Vec<&str> = spec::containers(pod).map(|(_, c)| c.name.as_str()).collect();
+    let volumes: Vec<&str> = spec::of(pod).volumes.iter().flatten().map(|v| v.name.as_str()).collect();
+    for names in [vec![spec::namespace(pod)], containers, volumes] {
+        let mut seen = BTreeSet::new();
+        if let Some(name) =
+            names.into_iter().find(|name| !api::names::is_dns_label(name) || !seen.insert(*name))
+        {
+            return Some(name);
+        }
+    }
+    Some(spec::name(pod)).filter(|name| !api::names::is_dns_subdomain(name))
 }
 
 /// Computes the 128-bit FNV-1a hash of all parts. The `fnv` crate has only the 64-bit variant.
@@ -170,6 +246,9 @@ mod tests {
         let elsewhere = super::pod(MANIFEST.as_bytes(), "/m/web.yaml", "node-2").unwrap();
         assert_ne!(spec::uid(&elsewhere), spec::uid(&pod));
         for wrong in [
+            "apiVersion: v1\nkind: Pod\nmetadata: {name: x}\nspec: {containers: [{name: a}, {name: a}]}",
+            "apiVersion: v1\nkind: Pod\nmetadata: {name: x}\nspec: {containers: [{name: ../a}]}",
+            "apiVersion: v1\nkind: Pod\nmetadata: {name: x}\nspec: {containers: [{name: a}], volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]}",
             "kind: Deployment\napiVersion: apps/v1",
             "apiVersion: v1\nkind: Pod\nmetadata: {name: x}\nspec: {containers: []}",
             "apiVersion: v1\nkind: Pod\nmetadata: {name: x}\nspec: {serviceAccountName: admin, containers: [{name: a}]}",
@@ -193,5 +272,31 @@ mod tests {
         assert_eq!(pods.values().map(|pod| spec::name(pod)).collect::<Vec<_>>(), ["web-n1"]);
         fs::remove_file(directory.path().join("manifests/web.yaml")).unwrap();
         assert_eq!(manifest_dir.changed().unwrap(), Some(Pods::new()));
+    }
+
+    #[test]
+    fn a_manifest_gets_the_defaults_of_the_api() {
+        let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: x}\nspec: {hostNetwork: true, serviceAccountName: '', \
+                    volumes: [{name: v}], containers: [{name: a, ports: [{containerPort: 80}]}]}";
+        let pod = super::pod(text.as_bytes(), "f", "n").unwrap();
+        assert_eq!(spec::ports(&pod).next().unwrap().host_port, Some(80));
+        assert!(spec::of(&pod).volumes.as_ref().unwrap()[0].empty_dir.is_some());
+    }
+
+    #[test]
+    fn a_half_written_file_keeps_its_pod_and_the_last_duplicate_wins() {
+        let directory = tempfile::tempdir().unwrap();
+        let [first, last] = ["a", "b"].map(|name| directory.path().join(name));
+        fs::write(first, MANIFEST).unwrap();
+        fs::write(&last, MANIFEST).unwrap();
+        let mut single = ManifestDirectory::new(last.clone(), "n1");
+        let pods = single.changed().unwrap().unwrap();
+        assert_eq!(pods.len(), 1);
+        assert_eq!(ManifestDirectory::new(directory.path().into(), "n1").changed().unwrap(), Some(pods));
+        fs::write(&last, "").unwrap();
+        for _ in 1..REREAD_CHECKS {
+            assert_eq!(single.changed().unwrap(), None);
+        }
+        assert_eq!(single.changed().unwrap(), Some(Pods::new()));
     }
 }
