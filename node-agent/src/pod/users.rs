@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::{cri::v1, options::Options, spec};
+use crate::{cri::v1, host, options::Options, spec};
 
 /// Number of IDs per pod. Matches upstream's default and covers the IDs commonly used in images.
 const IDS: u32 = 1 << 16;
@@ -75,11 +75,34 @@ fn choose(pod_dir: &Path) -> io::Result<u32> {
     for entry in fs::read_dir(pod_dir.parent().unwrap_or(pod_dir))? {
         taken.extend(read(&entry?.path())?);
     }
-    let free = RANGES.into_iter().find(|range| !taken.contains(range));
+    let [users, groups] = ["/etc/subuid", "/etc/subgid"].map(|path| host::read_system_file(Path::new(path)));
+    let free = pool(&users?, &groups?)?.find(|range| !taken.contains(range));
     let range =
         free.ok_or_else(|| io::Error::other("could not find an empty slot to allocate a user namespace"))?;
     write(pod_dir, range)?;
     Ok(range)
+}
+
+/// Returns the ranges to allocate from, given the contents of `/etc/subuid` and `/etc/subgid`: those that
+/// are reserved for `kubelet`, or else all.
+fn pool(users: &str, groups: &str) -> io::Result<std::ops::Range<u32>> {
+    let entries = |text: &str| -> Vec<String> {
+        text.lines().filter_map(|line| line.trim().strip_prefix("kubelet:")).map(str::to_owned).collect()
+    };
+    let parse = |entry: &str| {
+        let (first, count) = entry.split_once(':')?;
+        let (first, count) = (first.parse::<u32>().ok()?, count.parse::<u32>().ok()?);
+        let is_valid = first >= IDS && first.is_multiple_of(IDS) && count.is_multiple_of(IDS);
+        is_valid.then(|| first / IDS..RANGES.end.min(first / IDS + count / IDS))
+    };
+    let found = match (entries(users).as_slice(), entries(groups).as_slice()) {
+        ([], []) => Some(RANGES),
+        ([one], [other]) if one == other => parse(one),
+        _ => None,
+    };
+    let rule =
+        "/etc/subuid and /etc/subgid must have the same single kubelet entry, in nonzero multiples of 65536";
+    found.ok_or_else(|| io::Error::other(rule))
 }
 
 fn read(pod_dir: &Path) -> io::Result<Option<u32>> {
@@ -138,5 +161,18 @@ mod tests {
         // Allocation fails if a mappings file is corrupt, because its pod could be using any range.
         fs::write(options.pod_dir("b").join(FILE), "{").unwrap();
         assert!(of(&pod("f", false), &options).unwrap_err().to_string().contains("invalid user namespace"));
+    }
+
+    #[test]
+    fn ids_come_from_the_subordinate_range_of_the_kubelet_user() {
+        for (users, groups, expected) in [
+            ("ann:100000:65536", "", Some(RANGES)),
+            ("kubelet:655360:131072\n", "kubelet:655360:131072", Some(10..12)),
+            ("kubelet:655360:131072", "", None),
+            ("kubelet:100000:65536", "kubelet:100000:65536", None),
+            ("kubelet:0:65536", "kubelet:0:65536", None),
+        ] {
+            assert_eq!(pool(users, groups).ok(), expected, "{users}");
+        }
     }
 }
