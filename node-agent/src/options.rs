@@ -253,6 +253,9 @@ impl Options {
                 }
             }
         }
+        if let Some(pattern) = self.allowed_unsafe_sysctls.iter().find(|pattern| !is_namespaced(pattern)) {
+            return fault(&format!("allowedUnsafeSysctls: {pattern:?} is not known to be namespaced"));
+        }
         SoftThresholds::parse(&self.eviction_soft, &self.eviction_soft_grace_period)?;
         Threshold::parse(&self.eviction_hard).map(|_| ())
     }
@@ -348,6 +351,13 @@ impl Options {
     }
 }
 
+/// Whether a sysctl name or pattern covers only settings of a pod's own network or IPC namespace.
+fn is_namespaced(pattern: &str) -> bool {
+    let name = api::names::sysctl_name(pattern);
+    ["net.", "fs.mqueue.", "kernel.shm", "kernel.msg"].iter().any(|prefix| name.starts_with(prefix))
+        || name.trim_end_matches('*') == "kernel.sem"
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -359,5 +369,13 @@ mod tests {
         let options = Options { kube_reserved: cpu("50m"), ..Options::default() };
         assert_eq!(millis(&options), 150);
         assert_eq!(millis(&Options { system_reserved: cpu("1"), ..options }), 1050);
+    }
+
+    #[test]
+    fn only_namespaced_sysctls_can_be_allowed() {
+        for (pattern, expected) in [("net/*", true), ("kernel.msg*", true), ("kernel.*", false), ("*", false)]
+        {
+            assert_eq!(is_namespaced(pattern), expected, "{pattern}");
+        }
     }
 }

@@ -124,8 +124,8 @@ fn needs_apparmor(pod: &Pod) -> bool {
 fn check_sysctl(name: &str, allowed: &[String], host_network: bool, host_ipc: bool) -> Result<(), Rejection> {
     let forbidden = |why| Err(Rejection::new("SysctlForbidden", format!("forbidden sysctl: {name:?} {why}")));
     let matches = |pattern: &String| match pattern.strip_suffix('*') {
-        Some(prefix) => name.starts_with(prefix),
-        None => name == pattern,
+        Some(prefix) => name.starts_with(&api::names::sysctl_name(prefix)),
+        None => name == api::names::sysctl_name(pattern),
     };
     if !SAFE.contains(&name) && !allowed.iter().any(matches) {
         return forbidden("not allowlisted");
@@ -145,7 +145,7 @@ mod tests {
 
     fn refused(spec: Value, apparmor: bool) -> Option<(String, String)> {
         let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
-        let sysctls = &["kernel.msg*".into()];
+        let sysctls = &["kernel/msg*".into()];
         let node = Node { apparmor, sysctls, shutting_down: false, pressure: &BTreeSet::new() };
         check_pod(&pod, node).err().map(|r| (r.reason, r.message))
     }
