@@ -28,8 +28,8 @@ pub async fn of_agent(shared: &Shared, pods: &Informer<Pod>) -> String {
     let mut page = Page::new(Format::Plain);
     page.family("kubelet_node_name", Kind::Gauge, "The node's name. The count is always 1.")
         .value(&[("node", &shared.options.node_name)], 1.0);
-    page.family("kubelet_desired_pods", Kind::Gauge, "Number of pods bound to this node.")
-        .value(&[], count(pods.len()));
+    let statics = shared.statics.read().len();
+    pod_counts(&mut page, &pods.list(), statics);
     page.family("kubelet_running_pods", Kind::Gauge, "Number of pods whose sandbox is ready.")
         .value(&[], count(sandboxes.len()));
     let help = "Always 0: the agent does not start with an invalid configuration.";
@@ -63,6 +63,33 @@ pub async fn of_agent(shared: &Shared, pods: &Informer<Pod>) -> String {
     volumes_by_plugin(&mut page, &pods.list(), &sandboxes);
     shared.measurements.write(&mut page);
     page.end() + &of_parts(shared, "")
+}
+
+/// Counts the node's pods. `pods` are those in the API, including mirror pods.
+fn pod_counts(page: &mut Page, pods: &[Arc<Pod>], statics: usize) {
+    let (mirrors, regular): (Vec<&Arc<Pod>>, Vec<&Arc<Pod>>) =
+        pods.iter().partition(|pod| crate::manifest::mirror::hash(pod).is_some());
+    let ended = regular.iter().filter(|pod| spec::is_terminal(pod)).count();
+    let ending = regular.iter().filter(|pod| spec::is_deleting(pod) && !spec::is_terminal(pod)).count();
+    for (name, help, total) in [
+        ("kubelet_desired_pods", "Number of pods bound to this node.", regular.len()),
+        ("kubelet_active_pods", "Number of pods that have not terminated.", regular.len() - ended),
+    ] {
+        let mut family = page.family(name, Kind::Gauge, help);
+        family.value(&[("static", "")], count(total));
+        family.value(&[("static", "true")], count(statics));
+    }
+    page.family("kubelet_mirror_pods", Kind::Gauge, "Number of mirror pods.")
+        .value(&[], count(mirrors.len()));
+    let mut family = page.family("kubelet_working_pods", Kind::Gauge, "Number of pods by lifecycle state.");
+    for (lifecycle, is_static, total) in [
+        ("sync", "", regular.len() - ended - ending),
+        ("sync", "true", statics),
+        ("terminating", "", ending),
+        ("terminated", "", ended),
+    ] {
+        family.value(&[("config", "desired"), ("lifecycle", lifecycle), ("static", is_static)], count(total));
+    }
 }
 
 /// Renders the metrics that other node components registered for the path `/metrics/{page}`.
@@ -277,5 +304,12 @@ mod tests {
         ] {
             assert!(text.lines().any(|known| known == line), "{line}\n{text}");
         }
+    }
+
+    #[test]
+    fn static_pods_are_counted_separately() {
+        let mut page = Page::new(Format::Plain);
+        pod_counts(&mut page, &[Arc::default()], 2);
+        assert!(page.end().contains("kubelet_active_pods{static=\"true\"} 2\n"));
     }
 }
