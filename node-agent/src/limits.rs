@@ -364,7 +364,7 @@ pub const SHUTDOWN_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 pub const SHUTDOWN_POLL: Duration = Duration::from_millis(200);
 /// How long logind may take to reload its configuration. No inhibitor lock is held meanwhile.
 pub const LOGIND_RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval for measuring ephemeral storage usage, which requires walking every file.
+/// Longest interval for measuring ephemeral storage usage, which requires walking every file.
 pub const STORAGE_CHECK: Duration = Duration::from_secs(60);
 /// Maximum size of a container-written `fileKeyRef` file. Matches the ConfigMap size limit.
 pub const ENV_FILE_BYTES_MAX: u64 = 1 << 20;

@@ -78,6 +78,10 @@ pub struct Options {
     pub eviction_soft_grace_period: BTreeMap<String, String>,
     /// Maximum pod termination grace period for soft evictions, in seconds.
     pub eviction_max_pod_grace_period: u32,
+    /// How far above a threshold an eviction raises each resource, such as `nodefs.available: 1Gi`.
+    pub eviction_minimum_reclaim: BTreeMap<String, String>,
+    /// How long a pressure condition persists after it was last observed, to prevent flapping.
+    pub eviction_pressure_transition_period: Duration,
     /// The CPU manager policy, which controls exclusive CPU assignment.
     pub cpu_manager_policy: cpu::Policy,
     /// CPUs reserved for the system, such as `0-1`. They are not allocatable and are never assigned
@@ -192,6 +196,8 @@ impl Default for Options {
             eviction_soft: BTreeMap::new(),
             eviction_soft_grace_period: BTreeMap::new(),
             eviction_max_pod_grace_period: 0,
+            eviction_minimum_reclaim: BTreeMap::new(),
+            eviction_pressure_transition_period: limits::PRESSURE_TRANSITION,
             cpu_manager_policy: cpu::Policy::None,
             reserved_system_cpus: String::new(),
             system_reserved: BTreeMap::new(),
@@ -256,6 +262,7 @@ impl Options {
         if let Some(pattern) = self.allowed_unsafe_sysctls.iter().find(|pattern| !is_namespaced(pattern)) {
             return fault(&format!("allowedUnsafeSysctls: {pattern:?} is not known to be namespaced"));
         }
+        eviction::signal::minimum_reclaims(&self.eviction_minimum_reclaim)?;
         SoftThresholds::parse(&self.eviction_soft, &self.eviction_soft_grace_period)?;
         Threshold::parse(&self.eviction_hard).map(|_| ())
     }
@@ -287,10 +294,21 @@ impl Options {
     /// The memory that pods may request, in bytes. The hard eviction threshold is subtracted, so that pods
     /// that stay within their requests never trigger an eviction.
     pub fn allocatable_memory_bytes(&self, facts: &Facts) -> u64 {
-        let thresholds = Threshold::parse(&self.eviction_hard).unwrap_or_default();
-        let threshold = thresholds.iter().find(|threshold| threshold.signal == eviction::Signal::Memory);
         self.pods_memory_bytes(facts)
-            .saturating_sub(threshold.map_or(0, |threshold| threshold.amount(facts.memory_bytes)))
+            .saturating_sub(self.hard_threshold(eviction::Signal::Memory, facts.memory_bytes))
+    }
+
+    /// The ephemeral storage that pods may request, in bytes, without the hard eviction threshold.
+    pub fn allocatable_disk_bytes(&self, facts: &Facts) -> u64 {
+        facts.disk_bytes.saturating_sub(self.hard_threshold(eviction::Signal::Disk, facts.disk_bytes))
+    }
+
+    fn hard_threshold(&self, signal: eviction::Signal, capacity: u64) -> u64 {
+        let thresholds = Threshold::parse(&self.eviction_hard).unwrap_or_default();
+        thresholds
+            .iter()
+            .find(|threshold| threshold.signal == signal)
+            .map_or(0, |found| found.amount(capacity))
     }
 
     /// Directory of one pod's volumes and files.
@@ -361,6 +379,12 @@ fn is_namespaced(pattern: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_disk_threshold_is_not_allocatable() {
+        let facts = Facts { disk_bytes: 1_000, ..Facts::default() };
+        assert_eq!(Options::default().allocatable_disk_bytes(&facts), 900);
+    }
 
     #[test]
     fn the_agents_reservation_is_added_to_the_systems_or_its_default() {

@@ -125,6 +125,18 @@ impl Shared {
         Events::new(self.recorder.clone(), pod)
     }
 
+    /// Records an event about this node. `kubectl describe node` expects the node's name as the UID.
+    pub fn node_event(&self, kind: client::events::EventType, reason: &str, message: impl Into<String>) {
+        let name = Some(self.options.node_name.clone());
+        let node = k8s_openapi::api::core::v1::ObjectReference {
+            kind: Some("Node".into()),
+            uid: name.clone(),
+            name,
+            ..Default::default()
+        };
+        self.recorder.event(&node, kind, reason, message);
+    }
+
     /// Whether a pod holds devices or exclusive CPUs, which cannot be reassigned until it is torn down.
     pub fn is_exclusive_owner(&self, uid: &str) -> bool {
         self.devices.holds(uid) || self.dra.holds(uid) || self.cpus.holds(uid)
@@ -153,7 +165,7 @@ impl Shared {
         Allocatable {
             cpu_millis,
             memory_bytes,
-            disk_bytes: i64::try_from(self.facts.disk_bytes).unwrap_or(i64::MAX),
+            disk_bytes: i64::try_from(self.options.allocatable_disk_bytes(&self.facts)).unwrap_or(i64::MAX),
         }
     }
 }

@@ -157,6 +157,12 @@ pub struct Options {
     pub eviction_soft_grace_period: BTreeMap<String, String>,
     /// Maximum termination grace period, in seconds, of a pod that is evicted for a soft threshold.
     pub eviction_max_pod_grace_period: u32,
+    /// How far above a threshold an eviction raises each resource, such as `nodefs.available: 1Gi`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub eviction_minimum_reclaim: BTreeMap<String, String>,
+    /// How long a pressure condition persists after the pressure has ended. Default: 5m.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub eviction_pressure_transition_period: Option<String>,
     /// With `static`, containers of Guaranteed pods that request whole CPUs get exclusive CPUs.
     pub cpu_manager_policy: node_agent::cpu::Policy,
     /// CPUs that are reserved for the system, such as `0-1`.
@@ -241,6 +247,8 @@ impl Default for Options {
             eviction_soft: BTreeMap::new(),
             eviction_soft_grace_period: BTreeMap::new(),
             eviction_max_pod_grace_period: 0,
+            eviction_minimum_reclaim: BTreeMap::new(),
+            eviction_pressure_transition_period: None,
             cpu_manager_policy: node_agent::cpu::Policy::None,
             reserved_system_cpus: String::new(),
             system_reserved: BTreeMap::new(),
@@ -293,6 +301,13 @@ impl Options {
             return refuse(
                 "WireGuard needs the built-in container runtime; with another one, use the encryption of its CNI plugin",
             );
+        }
+        if self
+            .eviction_pressure_transition_period
+            .as_deref()
+            .is_some_and(|text| go_duration::parse(text).is_err())
+        {
+            return refuse("evictionPressureTransitionPeriod must be a duration, such as 5m");
         }
         if self.ingress_memory_limit_mib < 32 {
             return refuse("ingressMemoryLimitMiB must be 32 or more");
@@ -456,6 +471,14 @@ impl Options {
             eviction_soft: self.eviction_soft.clone(),
             eviction_soft_grace_period: self.eviction_soft_grace_period.clone(),
             eviction_max_pod_grace_period: self.eviction_max_pod_grace_period,
+            eviction_minimum_reclaim: self.eviction_minimum_reclaim.clone(),
+            // Zero selects the default, as in the kubelet.
+            eviction_pressure_transition_period: self
+                .eviction_pressure_transition_period
+                .as_deref()
+                .and_then(|text| go_duration::parse(text).ok())
+                .filter(|period| !period.is_zero())
+                .unwrap_or(node_agent::limits::PRESSURE_TRANSITION),
             cpu_manager_policy: self.cpu_manager_policy,
             reserved_system_cpus: self.reserved_system_cpus.clone(),
             system_reserved: self.system_reserved.clone(),

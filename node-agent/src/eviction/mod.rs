@@ -13,6 +13,8 @@
 //! first. The files of an evicted pod are removed immediately, before any other pod is evicted. Eviction does
 //! not depend on the API server, whose store may be on the same disk.
 //!
+//! Disks are monitored by a separate loop, because measuring or erasing files can take minutes.
+//!
 //! Signals, defaults, ranking and messages match upstream. Critical and static pods are never evicted.
 
 pub mod rank;
@@ -24,7 +26,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -56,16 +61,18 @@ use crate::{
     volume,
 };
 
-/// The kubelet's eviction signal for a pod that exceeds its ephemeral storage limit.
-const OWN_LIMIT: &str = "ephemeralpodfs.limit";
-
 /// Monitors node resources and evicts pods.
+#[derive(Clone)]
 pub struct Watchdog {
     shared: Arc<Shared>,
     pods: Informer<Pod>,
     orders: mpsc::Sender<StopRequest>,
     thresholds: Vec<Threshold>,
     soft: SoftThresholds,
+    /// Whether this loop monitors the disks, or else memory and process IDs.
+    monitors_disks: bool,
+    /// Whether the other loop is evicting for memory, which takes precedence and may free disk space too.
+    evicts_for_memory: Arc<AtomicBool>,
     last_seen: BTreeMap<Pressure, Timestamp>,
     storage_due: Timestamp,
     clock: Clock,
@@ -102,7 +109,7 @@ impl Watchdog {
         let clock = shared.clock.monotonic();
         let storage_due = clock.now();
         let thresholds = signal::with_allocatable(thresholds);
-        for signal in thresholds.iter().map(|threshold| threshold.signal.name()).chain([OWN_LIMIT]) {
+        for signal in thresholds.iter().map(|threshold| threshold.signal.name()).chain(storage::SIGNALS) {
             shared.measurements.count(&EVICTIONS, &[signal], 0);
         }
         Self {
@@ -111,6 +118,8 @@ impl Watchdog {
             orders,
             thresholds,
             soft,
+            monitors_disks: false,
+            evicts_for_memory: Arc::default(),
             last_seen: BTreeMap::new(),
             storage_due,
             clock,
@@ -120,47 +129,58 @@ impl Watchdog {
     }
 
     /// Checks the thresholds periodically until shutdown.
-    pub async fn run(mut self, shutdown: CancellationToken) {
-        let work = async {
-            loop {
-                let evicted = self.check_thresholds().await;
-                if let Some(evicted) = &evicted {
-                    self.wait_for_end_of(evicted).await;
-                }
-                // Also wait after an eviction that removed files, because some file systems report freed
-                // space with a delay.
-                if evicted.is_none_or(|evicted| evicted.discards_files) {
-                    let is_synced = self.is_synced();
-                    tokio::time::sleep(limits::EVICTION_CHECK).await;
-                    self.has_workers = is_synced;
-                }
+    pub async fn run(self, shutdown: CancellationToken) {
+        let [others, disks] = [false, true].map(|disks| Box::pin(self.clone().monitor(disks)));
+        shutdown.run_until_cancelled(futures::future::join(others, disks)).await;
+    }
+
+    async fn monitor(mut self, disks: bool) {
+        self.monitors_disks = disks;
+        let is_own = |threshold: &Threshold| (threshold.signal.pressure() == Pressure::Disk) == disks;
+        self.thresholds.retain(is_own);
+        self.soft.retain(is_own);
+        loop {
+            let evicted = self.check_thresholds().await;
+            if let Some(evicted) = &evicted {
+                self.wait_for_end_of(evicted).await;
+            } else {
+                self.claim_precedence(false);
             }
-        };
-        shutdown.run_until_cancelled(work).await;
+            // Also wait after an eviction that removed files, because some file systems report freed space
+            // with a delay.
+            if evicted.is_none_or(|evicted| evicted.discards_files) {
+                let is_synced = self.is_synced();
+                tokio::time::sleep(limits::EVICTION_CHECK).await;
+                self.has_workers = is_synced;
+            }
+        }
+    }
+
+    fn claim_precedence(&self, is_claimed: bool) {
+        if !self.monitors_disks {
+            self.evicts_for_memory.store(is_claimed, Ordering::Relaxed);
+        }
     }
 
     /// Runs one check and returns the evicted pods, if any.
     async fn check_thresholds(&mut self) -> Option<Evicted> {
         let now = self.clock.now();
         let (mut observed, image_fs) = self.observe().await;
-        let mut crossed =
-            [signal::crossed_thresholds(&self.thresholds, &observed), self.soft.observe(&observed, now)]
-                .concat();
+        let mut crossed = self.crossed(&observed, now);
         // Remove retained logs before evicting pods, but only from namespaces whose logs use more space than
         // the largest pod. A pod that fills the disk must not cause other tenants' logs to be deleted.
         let (logs, mut disk_candidates) = (self.shared.options.logs_dir(), None);
         if self.shared.log_archive.is_some() && self.concerns(&logs, &crossed, image_fs.as_deref()) {
-            disk_candidates = Some(self.candidates(Some(Filesystem::Shared)).await);
+            disk_candidates = self.candidates(Some(Filesystem::Shared)).await;
         }
         let largest_pod_bytes =
             disk_candidates.iter().flatten().map(|one| one.usage.disk_bytes).max().unwrap_or(0);
-        while self.concerns(&logs, &crossed, image_fs.as_deref())
+        while disk_candidates.is_some()
+            && self.concerns(&logs, &crossed, image_fs.as_deref())
             && log_archive::shrink(&self.shared, largest_pod_bytes).await
         {
             observed = self.measure(image_fs.as_deref());
-            crossed =
-                [signal::crossed_thresholds(&self.thresholds, &observed), self.soft.observe(&observed, now)]
-                    .concat();
+            crossed = self.crossed(&observed, now);
         }
         if let Some(has_erased) = Box::pin(self.shrink_trash(&observed, image_fs.as_deref(), now)).await {
             // The next check measures the result, because some file systems report freed space with a delay.
@@ -168,19 +188,22 @@ impl Watchdog {
                 return None;
             }
             observed = self.measure(image_fs.as_deref());
-            self.soft.observe(&observed, now);
+            self.crossed(&observed, now);
         }
         self.report(&crossed, now);
-        if let Some(evicted) = self.check_storage(now).await {
+        if let Some(evicted) = self.check_storage(&observed, now).await {
             return Some(evicted);
         }
         let (mut threshold, mut grace_s) = self.most_urgent(&observed, now)?;
         info!(signal = threshold.signal.name(), "the node is under resource pressure");
+        self.claim_precedence(threshold.signal.pressure() == Pressure::Memory);
+        let attempt = format!("Attempting to reclaim {}", threshold.signal.resource());
+        self.shared.node_event(client::events::EventType::Warning, "EvictionThresholdMet", attempt);
         for step in [Reclaim::Images, Reclaim::TerminatedPods] {
             if self.reclaim(step, &threshold, &observed).await {
                 observed = self.measure(image_fs.as_deref());
                 let now = self.clock.now();
-                self.soft.observe(&observed, now);
+                self.crossed(&observed, now);
                 (threshold, grace_s) = self.most_urgent(&observed, now)?;
                 // Discard the cached eviction candidates, because pods' disk usage may have changed.
                 disk_candidates = None;
@@ -189,9 +212,23 @@ impl Watchdog {
         let filesystem = Filesystem::of(threshold.signal, &observed);
         let candidates = match disk_candidates.filter(|_| filesystem == Some(Filesystem::Shared)) {
             Some(candidates) => candidates,
-            None => self.candidates(filesystem).await,
+            None => self.candidates(filesystem).await?,
         };
+        if self.monitors_disks && self.evicts_for_memory.load(Ordering::Relaxed) {
+            return None;
+        }
         self.evict(candidates, &threshold, &observed, grace_s).await
+    }
+
+    /// Records an observation and returns the crossed thresholds.
+    fn crossed(&mut self, observed: &Observations, now: Timestamp) -> Vec<Threshold> {
+        let minimums = signal::minimum_reclaims(&self.shared.options.eviction_minimum_reclaim);
+        let minimums = minimums.unwrap_or_default();
+        let soft = self.soft.observe(observed, now);
+        self.soft.reclaim_at_least(&minimums, now);
+        let hard = signal::crossed_thresholds(&self.thresholds, observed);
+        signal::reclaim_at_least(&mut self.thresholds, &hard, &minimums);
+        [hard, soft].concat()
     }
 
     /// Frees space on the disk of the local volumes if an eviction is due and their trash is not empty.
@@ -215,9 +252,9 @@ impl Watchdog {
             // Some file systems report freed space with a delay.
             tokio::time::sleep(limits::EVICTION_CHECK).await;
         }
-        let pods = self.candidates(Filesystem::of(threshold.signal, observed)).await;
+        let pods = self.candidates(Filesystem::of(threshold.signal, observed)).await?;
         let seen = self.measure(image_fs).remove(&threshold.signal);
-        let needed = seen.map_or(0, |seen| threshold.amount(seen.capacity).saturating_sub(seen.available));
+        let needed = seen.map_or(0, |seen| threshold.goal(seen.capacity).saturating_sub(seen.available));
         Some(trash.shrink(needed, rank::largest_namespace(&pods, threshold.signal)).await)
     }
 
@@ -243,7 +280,7 @@ impl Watchdog {
         pods.retain(|pod| self.has_workers && !self.is_running(pod) && self.has_files(pod));
         for pod in &pods {
             let ended = Candidate { pod: Arc::clone(pod), usage: Usage::default(), has_ended: true };
-            self.order(pod, rank::message(&ended, threshold, observed), limits::EVICTION_GRACE_S, true).await;
+            self.order(pod, eviction(rank::message(&ended, threshold, observed))).await;
         }
         let discarded = Evicted { pods, discards_files: true };
         self.wait_for_end_of(&discarded).await;
@@ -263,16 +300,17 @@ impl Watchdog {
     /// Returns the most urgent threshold that requires an eviction, and the pod's grace period in seconds.
     fn most_urgent(&self, observed: &Observations, now: Timestamp) -> Option<(Threshold, i64)> {
         let hard = signal::crossed_thresholds(&self.thresholds, observed)
-            .first()
-            .map(|hard| (*hard, limits::EVICTION_GRACE_S));
+            .into_iter()
+            .map(|hard| (hard, limits::EVICTION_GRACE_S));
         let grace_s =
             i64::from(self.shared.options.eviction_max_pod_grace_period).max(limits::EVICTION_GRACE_S);
-        hard.or_else(|| self.soft.due(now).first().map(|soft| (*soft, grace_s)))
+        let soft = self.soft.due(now).into_iter().map(|soft| (soft, grace_s));
+        hard.chain(soft).min_by_key(|(threshold, _)| threshold.signal.pressure() != Pressure::Memory)
     }
 
     async fn observe(&self) -> (Observations, Option<PathBuf>) {
         // If the runtime reports no image filesystem, assume that it shares the agent's.
-        let image_fs = image_fs(&self.shared).await;
+        let image_fs = if self.monitors_disks { image_fs(&self.shared).await } else { None };
         (self.measure(image_fs.as_deref()), image_fs)
     }
 
@@ -291,9 +329,11 @@ impl Watchdog {
 
     fn report(&mut self, crossed: &[Threshold], now: Timestamp) {
         self.last_seen.extend(crossed.iter().map(|threshold| (threshold.signal.pressure(), now)));
-        self.last_seen.retain(|_, seen| after(*seen, limits::PRESSURE_TRANSITION) > now);
-        let present: BTreeSet<Pressure> = self.last_seen.keys().copied().collect();
+        let period = self.shared.options.eviction_pressure_transition_period;
+        self.last_seen.retain(|_, seen| *seen == now || after(*seen, period) > now);
         let mut published = self.shared.pressure.write();
+        let others = published.iter().filter(|other| (**other == Pressure::Disk) != self.monitors_disks);
+        let present: BTreeSet<Pressure> = others.chain(self.last_seen.keys()).copied().collect();
         if *published != present {
             warn!(pressure = ?present, "the node's pressure conditions have changed");
             *published = present;
@@ -335,8 +375,9 @@ impl Watchdog {
     }
 
     /// The pods that may be evicted, with their usage. `filesystem` is set for disk pressure.
-    async fn candidates(&self, filesystem: Option<Filesystem>) -> Vec<Candidate> {
-        let (mut pods, mut usage) = (self.pods().await, self.usage().await);
+    /// Returns `None` if the usage is unknown, because the wrong pod would be evicted.
+    async fn candidates(&self, filesystem: Option<Filesystem>) -> Option<Vec<Candidate>> {
+        let (mut pods, mut usage) = (self.pods().await, self.usage().await?);
         pods.retain(|pod| {
             if self.is_running(pod) {
                 !spec::is_critical(pod)
@@ -348,11 +389,13 @@ impl Watchdog {
             storage::attribute(&self.shared.options, &pods, filesystem, &mut usage).await;
         }
         let candidate = |pod: Arc<Pod>| Candidate {
-            usage: usage.remove(spec::uid(&pod)).unwrap_or_default(),
+            usage: usage
+                .remove(spec::uid(&pod))
+                .unwrap_or_else(|| Usage { is_missing: true, ..Usage::default() }),
             has_ended: !self.is_running(&pod),
             pod,
         };
-        pods.into_iter().map(candidate).collect()
+        Some(pods.into_iter().map(candidate).collect())
     }
 
     async fn evict(
@@ -372,7 +415,12 @@ impl Watchdog {
             warn!(signal = signal.name(), "there is no pod to evict");
             return None;
         };
-        self.order(&chosen.pod, rank::message(&chosen, threshold, observed), grace_s, is_disk).await?;
+        let stop = eviction(rank::message(&chosen, threshold, observed));
+        self.order(
+            &chosen.pod,
+            Stop { is_disruption: true, grace_s: Some(grace_s), discards_files: is_disk, ..stop },
+        )
+        .await?;
         self.shared.measurements.count(&EVICTIONS, &[signal.name()], 1);
         Some(Evicted { pods: vec![chosen.pod], discards_files: is_disk })
     }
@@ -401,46 +449,46 @@ impl Watchdog {
         }
     }
 
-    async fn order(&self, pod: &Pod, message: String, grace_s: i64, discards_files: bool) -> Option<()> {
-        info!(pod = spec::full_name(pod), message, "evicting a pod");
-        let stop = Stop {
-            is_disruption: true,
-            grace_s: Some(grace_s),
-            discards_files,
-            ..Stop::new("Evicted", message)
-        };
+    async fn order(&self, pod: &Pod, stop: Stop) -> Option<()> {
+        info!(pod = spec::full_name(pod), message = stop.message, "evicting a pod");
         // Sending fails only if the supervisor has exited, which stops the agent.
         self.orders.send(StopRequest { uid: spec::uid(pod).to_owned(), stop }).await.ok()
     }
 
     /// Evicts the pods that exceed their ephemeral storage limits, regardless of free space.
-    async fn check_storage(&mut self, now: Timestamp) -> Option<Evicted> {
-        if now < self.storage_due {
+    async fn check_storage(&mut self, observed: &Observations, now: Timestamp) -> Option<Evicted> {
+        if !self.monitors_disks || now < self.storage_due {
             return None;
         }
-        self.storage_due = after(now, limits::STORAGE_CHECK);
+        let started = Instant::now();
         let mut pods = self.pods.list();
         pods.retain(|pod| self.is_running(pod) && storage::is_limited(pod));
         if pods.is_empty() {
             return None;
         }
-        let (layers, mut evicted) = (self.usage().await, Vec::new());
+        let (layers, mut evicted) = (self.usage().await?, Vec::new());
+        let has_image_disk = Filesystem::of(Signal::Disk, observed) == Some(Filesystem::Node);
         for pod in pods {
             let layers = layers.get(spec::uid(&pod)).cloned().unwrap_or_default();
-            if let Some(message) = storage::excess(&self.shared.options, &pod, layers).await {
-                self.order(&pod, message, limits::EVICTION_GRACE_S, true).await?;
-                self.shared.measurements.count(&EVICTIONS, &[OWN_LIMIT], 1);
+            if let Some((signal, message)) =
+                storage::excess(&self.shared.options, &pod, layers, has_image_disk).await
+            {
+                self.order(&pod, eviction(message)).await?;
+                self.shared.measurements.count(&EVICTIONS, &[signal], 1);
                 evicted.push(pod);
             }
         }
+        // Spend about a tenth of the time on walking files.
+        self.storage_due = after(now, (started.elapsed() * 10).min(limits::STORAGE_CHECK));
         (!evicted.is_empty()).then_some(Evicted { pods: evicted, discards_files: true })
     }
 
     /// Returns the resource usage reported by the runtime, by pod UID.
-    async fn usage(&self) -> BTreeMap<String, Usage> {
+    async fn usage(&self) -> Option<BTreeMap<String, Usage>> {
         let runtime = &self.shared.runtime;
         let (running, sandboxes) = tokio::join!(runtime.container_stats(), runtime.sandbox_stats());
-        usage_by_pod(running.unwrap_or_default(), sandboxes.unwrap_or_default())
+        let running = running.inspect_err(|error| warn!(%error, "eviction cannot read container statistics"));
+        Some(usage_by_pod(running.ok()?, sandboxes.unwrap_or_default()))
     }
 
     /// Waits for evicted pods to terminate and release their resources.
@@ -448,6 +496,9 @@ impl Watchdog {
         let earliest = Instant::now() + limits::EVICTION_WAIT;
         let latest = earliest + Duration::from_secs(self.shared.options.eviction_max_pod_grace_period.into());
         while !self.is_cleaned_up(evicted).await && Instant::now() < latest {
+            if Instant::now() >= earliest {
+                self.claim_precedence(false);
+            }
             // Stop waiting for a soft eviction's grace period if a hard threshold is crossed.
             if Instant::now() >= earliest
                 && !signal::crossed_thresholds(&self.thresholds, &self.observe().await.0).is_empty()
@@ -481,6 +532,11 @@ impl Watchdog {
         let sandboxes = self.shared.runtime.list_sandboxes(selector).await.unwrap_or_default();
         sandboxes.iter().any(|sandbox| sandbox.state == v1::PodSandboxState::SandboxReady as i32)
     }
+}
+
+/// Returns an immediate eviction that removes the pod's files. It does not count as a disruption.
+fn eviction(message: String) -> Stop {
+    Stop { grace_s: Some(limits::EVICTION_GRACE_S), discards_files: true, ..Stop::new("Evicted", message) }
 }
 
 /// Adds up the stats of running containers and of sandboxes by pod UID.

@@ -13,6 +13,8 @@ use crate::{resources, spec, sys::Pressure};
 /// A pod's resource usage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
+    /// Whether the runtime has no statistics for the pod.
+    pub is_missing: bool,
     /// The memory working set, in bytes.
     pub memory_bytes: u64,
     /// Ephemeral storage used, in bytes.
@@ -74,9 +76,10 @@ pub(super) fn largest_namespace(candidates: &[Candidate], signal: Signal) -> u64
 fn sort(candidates: &mut [Candidate], signal: Signal) {
     candidates.sort_by_cached_key(|candidate| {
         let (used, requested) = candidate.share(signal);
-        let is_modest = signal != Signal::Processes && used <= requested;
+        let is_measured = !candidate.usage.is_missing;
+        let class = (signal != Signal::Processes).then_some((is_measured, used <= requested));
         let priority = spec::of(&candidate.pod).priority.unwrap_or(0);
-        (is_modest, priority, Reverse(i128::from(used) - i128::from(requested)))
+        (class, priority, is_measured, Reverse(i128::from(used) - i128::from(requested)))
     });
 }
 
@@ -155,6 +158,9 @@ mod tests {
         assert_eq!(names(&all), ["greedier", "greedy", "important", "modest"]);
         sort(&mut all, Signal::Processes);
         assert_eq!(names(&all), ["modest", "greedy", "greedier", "important"]);
+        all[3].usage = Usage { is_missing: true, ..Usage::default() };
+        sort(&mut all, Signal::Memory);
+        assert_eq!(names(&all)[0], "important");
     }
 
     #[test]
@@ -174,7 +180,7 @@ mod tests {
 
     #[test]
     fn the_eviction_message_gives_the_cause() {
-        let threshold = Threshold { signal: Signal::Memory, bound: Bound::Amount(100 << 20) };
+        let threshold = Threshold { signal: Signal::Memory, bound: Bound::Amount(100 << 20), reclaim: None };
         let observed = [(Signal::Memory, Observation { available: 52 << 20, capacity: 1 << 30 })].into();
         assert_eq!(
             message(&candidate("p", 0, "10Mi", 300), &threshold, &observed),

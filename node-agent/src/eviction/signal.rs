@@ -95,13 +95,30 @@ pub struct Threshold {
     pub signal: Signal,
     /// The minimum available amount.
     pub bound: Bound,
+    /// While evicting, what must be available beyond `bound` before the threshold is no longer crossed.
+    pub reclaim: Option<Bound>,
 }
 
 impl Threshold {
-    /// Parses thresholds such as `memory.available: 100Mi` or `nodefs.available: 10%`. The values `0`, `0%`
-    /// and `100%` disable a threshold.
+    /// Parses thresholds such as `memory.available: 100Mi` or `nodefs.available: 10%`. The values `0%` and
+    /// `100%` disable a threshold.
     pub fn parse(options: &BTreeMap<String, String>) -> Result<Vec<Self>, Error> {
+        let all = Self::parse_bounds(options)?;
+        match all.iter().find(|threshold| threshold.bound == Bound::Amount(0)) {
+            Some(zero) => Err(Error::Options(format!(
+                "eviction threshold {} must be positive; use 0% to disable it",
+                zero.signal.name()
+            ))),
+            None => Ok(all),
+        }
+    }
+
+    fn parse_bounds(options: &BTreeMap<String, String>) -> Result<Vec<Self>, Error> {
         let one = |(name, text): (&String, &String)| {
+            // The kubelet ignores these too, and applies the thresholds of the disk that holds the layers.
+            if ["containerfs.available", "containerfs.inodesFree"].contains(&name.as_str()) {
+                return Ok(None);
+            }
             let row = SIGNALS.iter().find(|(_, known, _)| known == name);
             let (signal, _, _) =
                 *row.ok_or_else(|| Error::Options(format!("unsupported eviction signal {name}")))?;
@@ -121,7 +138,7 @@ impl Threshold {
                     Bound::Amount(u64::try_from(quantity.units()).map_err(|_| wrong())?)
                 }
             };
-            Ok(Some(Self { signal, bound }))
+            Ok(Some(Self { signal, bound, reclaim: None }))
         };
         let mut all =
             options.iter().map(one).filter_map(Result::transpose).collect::<Result<Vec<_>, Error>>()?;
@@ -131,10 +148,35 @@ impl Threshold {
 
     /// Returns the threshold as an absolute amount for the given capacity.
     pub fn amount(&self, capacity: u64) -> u64 {
-        match self.bound {
-            Bound::Amount(amount) => amount,
-            Bound::Percent(share) => (capacity as f64 * share / 100.0) as u64,
+        self.bound.amount(capacity)
+    }
+
+    /// Returns the amount that must be available for the threshold not to be crossed.
+    pub(super) fn goal(&self, capacity: u64) -> u64 {
+        self.amount(capacity).saturating_add(self.reclaim.map_or(0, |reclaim| reclaim.amount(capacity)))
+    }
+}
+
+impl Bound {
+    fn amount(self, capacity: u64) -> u64 {
+        match self {
+            Self::Amount(amount) => amount,
+            Self::Percent(share) => (capacity as f64 * share / 100.0) as u64,
         }
+    }
+}
+
+/// Parses `evictionMinimumReclaim`.
+pub(crate) fn minimum_reclaims(options: &BTreeMap<String, String>) -> Result<Vec<Threshold>, Error> {
+    Threshold::parse_bounds(options).map(with_allocatable)
+}
+
+/// Applies `minimums` to the thresholds that are `due` for an eviction, and lifts them from the others.
+pub(super) fn reclaim_at_least(thresholds: &mut [Threshold], due: &[Threshold], minimums: &[Threshold]) {
+    for threshold in thresholds {
+        let is_due = due.contains(threshold);
+        let minimum = minimums.iter().find(|minimum| is_due && minimum.signal == threshold.signal);
+        threshold.reclaim = minimum.map(|minimum| minimum.bound);
     }
 }
 
@@ -219,7 +261,7 @@ pub(super) fn with_allocatable(mut hard: Vec<Threshold>) -> Vec<Threshold> {
 pub fn crossed_thresholds(thresholds: &[Threshold], observed: &Observations) -> Vec<Threshold> {
     let is_crossed = |threshold: &&Threshold| {
         let seen = observed.get(&threshold.signal);
-        seen.is_some_and(|seen| seen.available < threshold.amount(seen.capacity))
+        seen.is_some_and(|seen| seen.available < threshold.goal(seen.capacity))
     };
     thresholds.iter().filter(is_crossed).copied().collect()
 }
@@ -250,6 +292,7 @@ mod tests {
             ("99.5%", Some(1)),
             ("100.5%", None),
             ("-1%", None),
+            ("0", None),
             ("NaN%", None),
         ] {
             assert_eq!(parse(&[("imagefs.available", text)]).ok().map(|all| all.len()), count, "{text}");
@@ -261,7 +304,11 @@ mod tests {
 
     #[test]
     fn the_machine_and_the_pods_are_each_compared_with_their_own_memory() {
-        let hard = with_allocatable(vec![Threshold { signal: Signal::Memory, bound: Bound::Percent(10.0) }]);
+        let hard = with_allocatable(vec![Threshold {
+            signal: Signal::Memory,
+            bound: Bound::Percent(10.0),
+            reclaim: None,
+        }]);
         for (machine, pods, expected) in [
             (30_000, 3_000, None),
             (30_000, 300, Some(Signal::AllocatableMemory)),
@@ -289,6 +336,25 @@ mod tests {
             observed.extend(images.map(|images| (Signal::ImageDisk, seen(images))));
             let found = [Signal::Inodes, Signal::ImageDisk].map(|signal| Filesystem::of(signal, &observed));
             assert_eq!(found, expected.map(Some), "{images:?}");
+        }
+    }
+
+    #[test]
+    fn a_threshold_stays_crossed_until_the_minimum_is_reclaimed() {
+        let setting = |text: &str| -> BTreeMap<String, String> {
+            ["nodefs.available", "containerfs.available"]
+                .map(|name| (name.to_owned(), text.to_owned()))
+                .into()
+        };
+        let mut hard = Threshold::parse(&setting("100")).unwrap();
+        let minimums = minimum_reclaims(&setting("5%")).unwrap();
+        for (available, expected) in [(120, 0), (99, 1), (120, 1), (149, 1), (150, 0), (120, 0)] {
+            let crossed = crossed_thresholds(
+                &hard,
+                &[(Signal::Disk, Observation { available, capacity: 1_000 })].into(),
+            );
+            reclaim_at_least(&mut hard, &crossed, &minimums);
+            assert_eq!(crossed.len(), expected, "{available}");
         }
     }
 

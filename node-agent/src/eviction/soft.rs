@@ -40,6 +40,17 @@ impl SoftThresholds {
         Ok(Self { thresholds, grace, since: BTreeMap::new() })
     }
 
+    /// Keeps only the thresholds that satisfy `keep`.
+    pub(super) fn retain(&mut self, keep: impl FnMut(&Threshold) -> bool) {
+        self.thresholds.retain(keep);
+    }
+
+    /// Keeps the thresholds that are due crossed until their minimum reclaim is available too.
+    pub(super) fn reclaim_at_least(&mut self, minimums: &[Threshold], now: Timestamp) {
+        let due = self.due(now);
+        signal::reclaim_at_least(&mut self.thresholds, &due, minimums);
+    }
+
     /// Records an observation and returns the crossed thresholds. Resets the grace period of the others.
     pub fn observe(&mut self, observed: &Observations, now: Timestamp) -> Vec<Threshold> {
         let crossed = signal::crossed_thresholds(&self.thresholds, observed);

@@ -22,6 +22,15 @@ use crate::{
 /// The resource name of local ephemeral storage.
 const STORAGE: &str = "ephemeral-storage";
 
+/// The signal for a pod that exceeds the size limit of an emptyDir volume.
+const VOLUME_LIMIT: &str = "emptydirfs.limit";
+/// The signal for a pod that exceeds the sum of its containers' limits.
+const POD_LIMIT: &str = "ephemeralpodfs.limit";
+/// The signal for a container that exceeds its limit.
+const CONTAINER_LIMIT: &str = "ephemeralcontainerfs.limit";
+/// The signals under which the kubelet counts evictions for storage limits.
+pub(super) const SIGNALS: [&str; 3] = [VOLUME_LIMIT, POD_LIMIT, CONTAINER_LIMIT];
+
 /// Measures the bytes and inodes of each path on a blocking thread.
 async fn measure_paths(paths: Vec<PathBuf>) -> Vec<(u64, u64)> {
     let measure = move || paths.iter().map(|path| tree::measure(path)).collect();
@@ -68,9 +77,14 @@ pub fn is_limited(pod: &Pod) -> bool {
     has_limit && !spec::is_critical(pod)
 }
 
-/// Returns upstream's eviction message if the pod exceeds a storage limit. `layers` is the usage reported by
-/// the runtime.
-pub async fn excess(options: &Options, pod: &Pod, layers: Usage) -> Option<String> {
+/// Returns the signal and upstream's eviction message if the pod exceeds a storage limit. `layers` is the
+/// usage reported by the runtime. On a separate image disk, it counts only toward the pod's total.
+pub async fn excess(
+    options: &Options,
+    pod: &Pod,
+    layers: Usage,
+    has_image_disk: bool,
+) -> Option<(&'static str, String)> {
     let pod_dir = options.pod_dir(spec::uid(pod));
     let volumes: Vec<&Volume> = scratch(pod).collect();
     let containers: Vec<_> = spec::containers(pod).map(|(_, container)| container).collect();
@@ -84,27 +98,35 @@ pub async fn excess(options: &Options, pod: &Pod, layers: Usage) -> Option<Strin
     for (at, volume) in volumes.iter().enumerate() {
         total = total.plus(size(at));
         if let Some(limit) = size_limit(volume).filter(|limit| size(at) > *limit) {
-            return Some(format!(
-                "Usage of EmptyDir volume {:?} exceeds the limit \"{limit}\". ",
-                volume.name
+            let name = &volume.name;
+            return Some((
+                VOLUME_LIMIT,
+                format!("Usage of EmptyDir volume {name:?} exceeds the limit \"{limit}\". "),
             ));
         }
     }
-    for (at, container) in containers.iter().enumerate() {
-        let layer = layers.containers.get(&container.name).map_or(0, |(_, disk)| *disk);
-        let used = size(volumes.len() + at).plus(rank::bytes(layer));
-        total = total.plus(used);
-        if let Some(limit) = spec::limit(container, STORAGE).filter(|limit| used > *limit) {
+    let mut first_container = None;
+    for (at, (role, container)) in spec::containers(pod).enumerate() {
+        let layer = rank::bytes(layers.containers.get(&container.name).map_or(0, |(_, disk)| *disk));
+        let logs = size(volumes.len() + at);
+        total = total.plus(logs).plus(layer);
+        let used = if has_image_disk { logs } else { logs.plus(layer) };
+        let limit = spec::limit(container, STORAGE).filter(|limit| !limit.is_zero() && used > *limit);
+        if let Some(limit) = limit.filter(|_| role != spec::Role::Init && first_container.is_none()) {
             let name = &container.name;
-            return Some(format!(
-                "Container {name} exceeded its local ephemeral storage limit \"{limit}\". "
-            ));
+            let message =
+                format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". ");
+            first_container = Some((CONTAINER_LIMIT, message));
         }
     }
     // As upstream, a container without a limit adds nothing to the pod's.
     let allowed = resources::peak_total(pod, |c| Some(spec::limit(c, STORAGE).unwrap_or_default()));
-    let allowed = allowed.filter(|allowed| !allowed.is_zero() && total > *allowed)?;
-    Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {allowed}. "))
+    let Some(allowed) = allowed.filter(|allowed| !allowed.is_zero() && total > *allowed) else {
+        return first_container;
+    };
+    let message =
+        format!("Pod ephemeral local storage usage exceeds the total limit of containers {allowed}. ");
+    Some((POD_LIMIT, message))
 }
 
 #[cfg(test)]
@@ -150,20 +172,28 @@ mod tests {
         let mut critical = of.clone();
         critical.spec.as_mut().unwrap().priority = Some(2_000_000_000);
         assert!(!is_limited(&critical));
-        assert_eq!(excess(&options, &of, Usage::default()).await, None);
+        assert_eq!(excess(&options, &of, Usage::default(), false).await, None);
         for file in ["etc-hosts", "containers/c/0"].map(|name| options.pod_dir("u").join(name)) {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(&file, vec![7; 2 << 20]).unwrap();
-            assert!(excess(&options, &pod("5Mi", "1Mi"), Usage::default()).await.is_some(), "{file:?}");
+            assert!(
+                excess(&options, &pod("5Mi", "1Mi"), Usage::default(), false).await.is_some(),
+                "{file:?}"
+            );
             fs::remove_file(file).unwrap();
         }
         fs::write(path.join("data"), vec![7; 2 << 20]).unwrap();
-        let message = excess(&options, &of, Usage::default()).await;
+        let message = excess(&options, &of, Usage::default(), false).await.map(|(_, text)| text);
         assert_eq!(message.as_deref(), Some("Usage of EmptyDir volume \"v\" exceeds the limit \"1Mi\". "));
-        let message = excess(&options, &pod("5Mi", "1Mi"), Usage::default()).await.unwrap();
+        let message = excess(&options, &pod("5Mi", "1Mi"), Usage::default(), false).await.unwrap().1;
         assert!(message.starts_with("Pod ephemeral local storage usage exceeds"), "{message}");
         let layers = Usage { containers: [("c".to_owned(), (0, 3 << 20))].into(), ..Usage::default() };
-        let message = excess(&options, &pod("5Mi", "1Mi"), layers).await.unwrap();
+        let mut of = pod("5Mi", "1Mi");
+        assert_eq!(excess(&options, &of, layers.clone(), false).await.unwrap().0, POD_LIMIT);
+        let roomy = json!({"name": "roomy", "resources": {"limits": {"ephemeral-storage": "1Gi"}}});
+        of.spec.as_mut().unwrap().containers.push(serde_json::from_value(roomy).unwrap());
+        assert_eq!(excess(&options, &of, layers.clone(), true).await, None);
+        let (_, message) = excess(&options, &of, layers, false).await.unwrap();
         assert_eq!(message, "Container c exceeded its local ephemeral storage limit \"1Mi\". ");
     }
 }

@@ -133,6 +133,8 @@ pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
     let cpus = api::quantity::Quantity::from_millis(cpu_millis);
     allocatable.insert("cpu".into(), Quantity(cpus.to_string()));
     allocatable.insert("memory".into(), Quantity(kib(options.allocatable_memory_bytes(&inputs.facts))));
+    allocatable
+        .insert("ephemeral-storage".into(), Quantity(kib(options.allocatable_disk_bytes(&inputs.facts))));
     for (name, count) in &inputs.devices {
         capacity.insert(name.clone(), Quantity(count.capacity.to_string()));
         allocatable.insert(name.clone(), Quantity(count.allocatable.to_string()));

@@ -154,7 +154,8 @@ fn cpu_nanos(stat: &str) -> u64 {
 pub fn processes() -> (u64, u64) {
     let load = line("/proc/loadavg");
     let total = load.split_whitespace().nth(3).and_then(|f| f.split('/').nth(1)?.parse().ok());
-    (total.unwrap_or(0), line("/proc/sys/kernel/pid_max").parse().unwrap_or(0))
+    let limit = |name: &&str| line(&format!("/proc/sys/kernel/{name}")).parse::<u64>().ok();
+    (total.unwrap_or(0), ["pid_max", "threads-max"].iter().filter_map(limit).min().unwrap_or(0))
 }
 
 fn line(path: &str) -> String {

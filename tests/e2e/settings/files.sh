@@ -56,6 +56,7 @@ settings agent agent.json <<END
 	"logsCa": "ca.crt", "seccompDefault": true, "allowedUnsafeSysctls": ["kernel.msg*"], "staticPodPath": "static",
 	"evictionHard": {"memory.available": "1Mi"}, "evictionSoft": {"memory.available": "2Mi"},
 	"evictionSoftGracePeriod": {"memory.available": "1m30s"}, "evictionMaxPodGracePeriod": 5,
+	"evictionMinimumReclaim": {"memory.available": "1Mi"}, "evictionPressureTransitionPeriod": "1m",
 	"cpuManagerPolicy": "static", "reservedSystemCPUs": "0", "systemReserved": {"memory": "10Mi"},
 	"kubeReserved": {"memory": "10Mi"}, "singleProcessOOMKill": true, "localVolumeTrashS": 0,
 	"memorySwap": {"swapBehavior": "LimitedSwap"}, "imageCredentialProviderConfig": "providers.yaml",
