@@ -61,6 +61,8 @@ pub const RUNTIME_RETRY: Policy = Policy::exact(Duration::from_secs(1), Duration
 /// Failed stops of a terminating pod's containers after which its sandbox is stopped, which kills them. More
 /// than one, so that a restart of the runtime does not end the grace period.
 pub const KILL_ATTEMPTS: u32 = 3;
+/// Minimum time before a warning that an evicted pod still runs, as upstream.
+pub const STOP_OVERDUE_MIN: Duration = Duration::from_secs(10);
 /// Minimum seconds between the stop signal and SIGKILL, as upstream.
 pub const SIGNAL_GRACE_S_MIN: i64 = 2;
 /// Backoff for volume setup, resizes and teardown.
@@ -95,6 +97,8 @@ pub const GRACE_S_DEFAULT: i64 = 30;
 pub const RELIST_SLOW: Duration = Duration::from_secs(10);
 /// Relist interval while the runtime's event stream is unavailable.
 pub const RELIST_FAST: Duration = Duration::from_secs(1);
+/// How long relists may fail before the node is not ready, as upstream.
+pub const RELIST_FAILURE_MAX: Duration = Duration::from_secs(3 * 60);
 /// Delay before reopening the event stream.
 pub const EVENTS_RETRY: Duration = Duration::from_secs(5);
 

@@ -20,6 +20,7 @@ use crate::{
     pod::{
         allocation::{Allocations, Amount},
         report, status,
+        supervisor::RelistHealth,
         terminations::Terminations,
     },
     probe::{Counts, Pauses},
@@ -94,6 +95,8 @@ pub struct Shared {
     pub allocations: Allocations,
     /// Container termination counters.
     pub terminations: Terminations,
+    /// Whether the runtime lists its containers.
+    pub relist_health: RelistHealth,
     /// Exclusive CPU assignments.
     pub cpus: cpu::Cpus,
     /// Plugins that get credentials for registries.

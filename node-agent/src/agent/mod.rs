@@ -248,6 +248,7 @@ impl Agent {
             node: RwLock::new(status::Node { ips: self.options.node_ips(), runtime: runtime_name }),
             statics: RwLock::default(),
             terminations: Default::default(),
+            relist_health: Default::default(),
             pressure: RwLock::default(),
             shutting_down: watch::Sender::new(false),
             pulls: KeyedMutex::default(),

@@ -231,7 +231,12 @@ impl Registrar {
             facts,
             devices: self.shared.devices.counts(),
             shutting_down: *self.shared.shutting_down.borrow(),
-            fault: self.shared.readiness_checks.iter().find_map(|check| check()),
+            fault: self
+                .shared
+                .readiness_checks
+                .iter()
+                .find_map(|check| check())
+                .or_else(|| self.shared.relist_health.fault()),
             pressure: self.shared.pressure.read().clone(),
             volumes_in_use,
             port: self.port,

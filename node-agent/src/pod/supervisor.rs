@@ -39,6 +39,26 @@ pub struct StopRequest {
     pub stop: Stop,
 }
 
+/// Since when relists have failed or hung. Without them, the agent may miss that containers have exited.
+#[derive(Debug, Default)]
+pub struct RelistHealth(parking_lot::Mutex<Option<Instant>>);
+
+impl RelistHealth {
+    /// Returns why the node is not ready, if no relist has succeeded for too long.
+    pub fn fault(&self) -> Option<String> {
+        let is_stale = self.0.lock().is_some_and(|since| since.elapsed() > limits::RELIST_FAILURE_MAX);
+        is_stale.then(|| "PLEG is not healthy: the runtime does not list its containers".to_owned())
+    }
+
+    fn begin(&self) {
+        self.0.lock().get_or_insert_with(Instant::now);
+    }
+
+    fn succeed(&self) {
+        *self.0.lock() = None;
+    }
+}
+
 /// Manages the node's pod workers.
 pub struct Supervisor {
     shared: Arc<Shared>,
@@ -323,6 +343,7 @@ impl Supervisor {
         if let Some(before) = self.relisted_at.replace(started) {
             self.shared.measurements.observe(&measurements::RELIST_INTERVAL, &[], started - before);
         }
+        self.shared.relist_health.begin();
         let inventory = Inventory::take(&*self.shared.runtime).await;
         self.shared.measurements.observe(&measurements::RELIST, &[], started.elapsed());
         let inventory = match inventory {
@@ -332,6 +353,7 @@ impl Supervisor {
                 return;
             }
         };
+        self.shared.relist_health.succeed();
         for uid in inventory.changed(&self.inventory) {
             if let Some(worker) = self.workers.get(&uid) {
                 worker.wake();
@@ -391,5 +413,22 @@ async fn next_event(
     match events {
         Some(events) => events.next().await,
         None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{RelistHealth, limits};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_node_is_not_ready_while_relists_keep_failing() {
+        let health = RelistHealth::default();
+        for is_faulty in [false, true] {
+            health.begin();
+            tokio::time::advance(limits::RELIST_FAILURE_MAX).await;
+            assert_eq!(health.fault().is_some(), is_faulty);
+        }
+        health.succeed();
+        assert_eq!(health.fault(), None);
     }
 }

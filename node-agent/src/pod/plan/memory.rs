@@ -1,12 +1,16 @@
 //! Worker state that persists between plans.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
 use super::{Action, Event, Key, Plan, Reason};
 use crate::{
+    limits,
     pod::{
         backoff::{Restarts, Schedule},
         observed::{Observed, State},
@@ -14,6 +18,7 @@ use crate::{
     },
     probe::Health,
     spec::{self, Role},
+    sys::clock,
 };
 
 /// The exit code after SIGKILL.
@@ -112,6 +117,8 @@ pub struct Memory {
     pub removed: bool,
     /// Set if the agent decided to stop the pod.
     pub stopped: Option<Stop>,
+    /// When to warn that the containers have outlived the grace period of a stop request.
+    pub overdue_at: Option<Timestamp>,
     /// Whether the pod's files are retained until deletion.
     pub files: Files,
     /// The state of the pod's volumes.
@@ -162,7 +169,7 @@ impl Memory {
     }
 
     /// Applies a request to stop the pod, whose status is `last`. Returns the event to record.
-    pub fn order(&mut self, stop: Stop, last: &PodStatus) -> Option<Event> {
+    pub fn order(&mut self, stop: Stop, last: &PodStatus, now: Timestamp) -> Option<Event> {
         if stop.discards_files {
             self.files = Files::ToDiscard;
         }
@@ -175,6 +182,10 @@ impl Memory {
             return None;
         }
         let event = Event::warning(&stop.reason, stop.message.clone());
+        self.overdue_at = stop.grace_s.and_then(|grace_s| u32::try_from(grace_s).ok()).map(|grace_s| {
+            let limit = Duration::from_secs(grace_s.into()) * 3 / 2;
+            clock::after(stop.not_before.unwrap_or(now), limit.max(limits::STOP_OVERDUE_MIN))
+        });
         self.stopped = Some(stop);
         Some(event)
     }
@@ -204,6 +215,7 @@ impl Memory {
     /// Stores the decisions of a plan, other than its actions.
     pub fn remember(&mut self, plan: &Plan) {
         self.is_stopping |= plan.stopping;
+        self.overdue_at = self.overdue_at.filter(|_| !plan.is_overdue);
         self.stopped = self.stopped.take().or_else(|| plan.stop.clone());
         self.starts.values_mut().for_each(|starts| starts.waiting = None);
         for (name, waiting) in &plan.waiting {

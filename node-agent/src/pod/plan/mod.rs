@@ -70,6 +70,8 @@ pub struct Plan {
     /// meanwhile so that, as with the kubelet, a pod without a readiness probe stays ready during an image
     /// change.
     pub replacing: bool,
+    /// Whether this plan warns that the containers have outlived their grace period.
+    pub is_overdue: bool,
     /// Whether the pod has stopped and has been torn down.
     pub finished: bool,
     /// A new decision to stop the pod, which the worker must store.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Action, Context, Files, Key, Plan, start::kill};
+use super::{Action, Context, Event, Files, Key, Plan, start::kill};
 use crate::{
     limits,
     pod::observed::{Container, State},
@@ -22,6 +22,15 @@ pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
     let grace_s = hurry.map_or_else(|| spec::grace_s(pod), |hurry| hurry.min(spec::grace_s(pod)));
     for container in observed.running() {
         kill(context, plan, container, grace_s, format!("Stopping container {}", container.name));
+    }
+    match memory.overdue_at.filter(|_| observed.running().next().is_some()) {
+        Some(at) if at > context.now => plan.wake_at(at),
+        Some(_) => {
+            let message = "Container runtime did not kill the pod within specified grace period.";
+            plan.events.push(Event::warning("ExceededGracePeriod", message));
+            plan.is_overdue = true;
+        }
+        None => {}
     }
     let starting = memory.busy.iter().any(|k| matches!(k, Key::Start(_) | Key::Sandbox | Key::Volumes));
     if starting {

@@ -143,6 +143,7 @@ impl Node {
             allocations: Allocations::new(CAPACITY),
             statics: RwLock::default(),
             terminations: Default::default(),
+            relist_health: Default::default(),
             pressure: RwLock::default(),
             shutting_down: watch::Sender::new(false),
             pulls: KeyedMutex::default(),

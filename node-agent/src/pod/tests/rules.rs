@@ -193,3 +193,17 @@ fn a_failed_container_holds_up_no_other_and_keeps_its_reason_during_the_retry() 
     memory.busy.insert(key);
     assert_eq!(decide(&pod, &observed, &memory).waiting["a"].reason, Reason::CreateContainerConfigError);
 }
+
+#[test]
+fn an_eviction_that_takes_too_long_is_reported_once() {
+    for (grace_s, overdue_s) in [(1, 10), (20, 30)] {
+        let (pod, mut memory, last) = (pod_of("Always", "a"), ready(), &PodStatus::default());
+        let observed = observe(&pod, true, "a");
+        memory.order(Stop { grace_s: Some(grace_s), ..Stop::new("Evicted", "") }, last, NOW);
+        for (now, expected) in [(overdue_s - 1, ""), (overdue_s, "ExceededGracePeriod"), (overdue_s, "")] {
+            let plan = plan(Context { pod: &pod, observed: &observed, memory: &memory, last, now: at(now) });
+            assert_eq!(reasons(&plan).concat(), expected);
+            memory.remember(&plan);
+        }
+    }
+}

@@ -240,7 +240,7 @@ impl Worker {
 
     fn take_input(&mut self) {
         let order = self.signals.order.lock().take();
-        let event = order.and_then(|stop| self.memory.order(stop, &self.last));
+        let event = order.and_then(|stop| self.memory.order(stop, &self.last, self.shared.clock.now()));
         self.emit(event);
         let input = self.signals.input.borrow_and_update().clone();
         match input {
