@@ -154,6 +154,16 @@ fn overhead(pod: &Pod, resource: &str) -> Quantity {
     spec::value(spec::of(pod).overhead.as_ref(), resource).unwrap_or_default()
 }
 
+/// Returns a pod without its CPU and memory overhead, and the cgroup settings of that overhead.
+pub(crate) fn split_overhead(pod: &Pod) -> (Pod, Option<LinuxContainerResources>) {
+    let mut own = pod.clone();
+    let overhead = own.spec.as_mut().and_then(|spec| spec.overhead.as_mut()).map(|amounts| {
+        let [cpu, memory] = ["cpu", "memory"].map(|name| amounts.remove(name)?.0.parse::<Quantity>().ok());
+        limits(cpu, cpu, memory)
+    });
+    (own, overhead)
+}
+
 /// Returns a container's cgroup settings.
 pub fn of_container(pod: &Pod, container: &Container, node_memory_bytes: u64) -> LinuxContainerResources {
     let cpu = limit(pod, container, "cpu");
@@ -309,6 +319,11 @@ mod tests {
         assert_eq!(qos(&pod), Qos::Guaranteed);
         assert_eq!((requested(&pod).cpu_millis, requested(&pod).memory_bytes), (2_000, 1_040 << 20));
         assert_eq!((of_pod(&pod).cpu_quota, of_pod(&pod).memory_limit_in_bytes), (200_000, 1_040 << 20));
+        let (own, overhead) = super::split_overhead(&pod);
+        assert_eq!(
+            [of_pod(&own), overhead.unwrap()].map(|part| part.memory_limit_in_bytes),
+            [1 << 30, 16 << 20]
+        );
         let memory = |at: usize| of_container(&pod, &spec::regular(&pod)[at], 8 << 30).memory_limit_in_bytes;
         assert_eq!([memory(0), memory(1)], [1 << 30, 64 << 20]);
     }

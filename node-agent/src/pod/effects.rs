@@ -147,7 +147,9 @@ async fn create_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result
     let linux = config.linux.get_or_insert_default();
     let granted = shared.host.volume_groups(&shared.options, pod).map_err(failed)?;
     security::add_groups(&mut linux.security_context.get_or_insert_default().supplemental_groups, granted);
-    linux.resources = Some(cgroup::of_pod(shared, pod));
+    // A runtime that sizes a VM must not give the guest the hypervisor's share.
+    let (own, overhead) = crate::resources::split_overhead(pod);
+    (linux.resources, linux.overhead) = (Some(cgroup::of_pod(shared, &own)), overhead);
     shared.runtime.run_sandbox(config, &handler).await?;
     qos_cgroups::apply(shared);
     Ok(())
