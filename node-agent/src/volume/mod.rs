@@ -225,11 +225,7 @@ pub async fn set_up(
     now: Timestamp,
 ) -> Result<(), Failure> {
     let all = move || {
-        let context = spec::of(&pod).security_context.as_ref();
-        let group = spec::fs_group(&pod);
-        let policy = context.and_then(|c| c.fs_group_change_policy.as_deref());
-        let ownership =
-            group.map(|group| Ownership { group, only_on_mismatch: policy == Some("OnRootMismatch") });
+        let (group, ownership) = (spec::fs_group(&pod), Ownership::of(&pod));
         let mut failed = None;
         for (volume, work) in &works {
             let at = path(&pod_dir, volume);

@@ -73,6 +73,22 @@ pub struct Ownership {
     pub only_on_mismatch: bool,
 }
 
+impl Ownership {
+    /// Returns the ownership that a pod requests, if any.
+    pub(super) fn of(pod: &Pod) -> Option<Self> {
+        let context = spec::of(pod).security_context.as_ref();
+        let policy = context.and_then(|context| context.fs_group_change_policy.as_deref());
+        spec::fs_group(pod).map(|group| Self { group, only_on_mismatch: policy == Some("OnRootMismatch") })
+    }
+}
+
+/// Whether all volumes of a pod that share the claim of `volume` are read-only. They share one CSI mount.
+pub(super) fn is_claim_read_only(pod: &Pod, volume: &Volume) -> bool {
+    let claim = volumes::claim_of(pod, volume);
+    let needed = spec::needed_volumes(pod).into_iter();
+    needed.filter(|other| volumes::claim_of(pod, other) == claim).all(super::is_read_only)
+}
+
 /// Converts an NFS volume source, adding the mount options in `more`.
 pub fn nfs(source: &NFSVolumeSource, more: &[String]) -> Source {
     let mut options = more.to_vec();
@@ -146,9 +162,9 @@ async fn provide(
         };
         tokio::task::spawn_blocking(record).await??;
     }
-    if let Some(of_driver) = csi::volume::Volume::of_persistent(&found, super::is_read_only(volume)) {
+    if let Some(of_driver) = csi::volume::Volume::of_persistent(&found, is_claim_read_only(pod, volume)) {
         let source = of_csi(shared, pod, &of_driver, cancel).await?;
-        Box::pin(csi::maintenance::grow_published(shared, pod, volume, &of_driver)).await;
+        Box::pin(csi::expansion::on_mount(shared, pod, &claim, &of_driver)).await?;
         return Ok(source);
     }
     let (copy, ours) = (Box::new(found.clone()), shared.options.volumes_dir());
@@ -378,7 +394,11 @@ pub fn set_up(
 }
 
 /// Applies the pod's `fsGroup` to a volume, if set.
-fn apply_ownership(kernel: &dyn Kernel, top: &Path, ownership: Option<Ownership>) -> io::Result<()> {
+pub(super) fn apply_ownership(
+    kernel: &dyn Kernel,
+    top: &Path,
+    ownership: Option<Ownership>,
+) -> io::Result<()> {
     match ownership {
         Some(wanted) if must_change(&fs::metadata(top)?, wanted) => {
             kernel.own_by_group(top, wanted.group, false)

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use proto::csi::{self as v1, node_client::NodeClient, node_service_capability as capability};
-use tonic::{Code, Response, Status, transport::Channel};
+use tonic::{Code, Request, Response, Status, transport::Channel};
 
 use crate::{cri, limits, sys::socket};
 
@@ -17,6 +17,8 @@ pub struct Error {
     pub is_final: bool,
     /// Whether the failure is permanent, so that retrying the same request cannot succeed.
     pub is_infeasible: bool,
+    /// Whether the volume is in the wrong state for the call, such as in use during an offline expansion.
+    pub is_failed_precondition: bool,
 }
 
 impl From<Status> for Error {
@@ -30,8 +32,11 @@ impl From<Status> for Error {
         ];
         let is_infeasible =
             matches!(status.code(), Code::InvalidArgument | Code::OutOfRange | Code::NotFound);
+        // A broken connection has the code `Unknown`, but it is not an answer from the driver.
+        let is_answer = std::error::Error::source(&status).is_none();
         Self {
-            is_final: !goes_on.contains(&status.code()),
+            is_final: is_answer && !goes_on.contains(&status.code()),
+            is_failed_precondition: status.code() == Code::FailedPrecondition,
             is_infeasible,
             message: cri::Error::from(status).message,
         }
@@ -86,49 +91,71 @@ impl Driver {
 
     /// Returns the driver's node ID and volume limit.
     pub async fn info(&self) -> Result<v1::NodeGetInfoResponse, Error> {
-        call(self.node.clone().node_get_info(v1::NodeGetInfoRequest {})).await
+        call(self.node.clone().node_get_info(timed(v1::NodeGetInfoRequest {}))).await
     }
 
     /// Returns the driver's node capabilities.
     pub async fn capabilities(&self) -> Result<Capabilities, Error> {
         let request = v1::NodeGetCapabilitiesRequest {};
-        Ok(Capabilities::of(&call(self.node.clone().node_get_capabilities(request)).await?))
+        Ok(Capabilities::of(&call(self.node.clone().node_get_capabilities(timed(request))).await?))
     }
 
     /// Stages a volume on the node.
     pub async fn stage(&self, request: v1::NodeStageVolumeRequest) -> Result<(), Error> {
-        call(self.node.clone().node_stage_volume(request)).await.map(|_| ())
+        call(self.node.clone().node_stage_volume(timed(request))).await.map(|_| ())
     }
 
     /// Undoes [`stage`](Self::stage).
     pub async fn unstage(&self, volume_id: &str, staging_target_path: String) -> Result<(), Error> {
         let request = v1::NodeUnstageVolumeRequest { volume_id: volume_id.to_owned(), staging_target_path };
-        call(self.node.clone().node_unstage_volume(request)).await.map(|_| ())
+        call(self.node.clone().node_unstage_volume(timed(request))).await.map(|_| ())
     }
 
     /// Publishes a volume for a pod.
     pub async fn publish(&self, request: v1::NodePublishVolumeRequest) -> Result<(), Error> {
-        call(self.node.clone().node_publish_volume(request)).await.map(|_| ())
+        call(self.node.clone().node_publish_volume(timed(request))).await.map(|_| ())
     }
 
     /// Undoes [`publish`](Self::publish).
     pub async fn unpublish(&self, volume_id: &str, target_path: String) -> Result<(), Error> {
         let request = v1::NodeUnpublishVolumeRequest { volume_id: volume_id.to_owned(), target_path };
-        call(self.node.clone().node_unpublish_volume(request)).await.map(|_| ())
+        call(self.node.clone().node_unpublish_volume(timed(request))).await.map(|_| ())
     }
 
     /// Expands a volume's filesystem and returns the new capacity in bytes.
     pub async fn expand(&self, request: v1::NodeExpandVolumeRequest) -> Result<i64, Error> {
-        Ok(call(self.node.clone().node_expand_volume(request)).await?.capacity_bytes)
+        Ok(call(self.node.clone().node_expand_volume(timed(request))).await?.capacity_bytes)
     }
 
     /// Returns a volume's usage.
     pub async fn stats(&self, request: v1::NodeGetVolumeStatsRequest) -> Result<Vec<v1::VolumeUsage>, Error> {
-        Ok(call(self.node.clone().node_get_volume_stats(request)).await?.usage)
+        Ok(call(self.node.clone().node_get_volume_stats(timed(request))).await?.usage)
     }
+}
+
+/// Passes the timeout to the driver, which derives the deadlines of its own operations from it.
+fn timed<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(limits::CSI_TIMEOUT);
+    request
 }
 
 /// Awaits a call with upstream's CSI timeout.
 async fn call<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Error> {
     Ok(socket::within(limits::CSI_TIMEOUT, call).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_answer_from_the_driver_is_final() {
+        let broken = Status::from_error(Box::new(std::io::Error::other("broken pipe")));
+        for (status, is_final) in
+            [(Status::unknown("no"), true), (Status::aborted("busy"), false), (broken, false)]
+        {
+            assert_eq!(Error::from(status).is_final, is_final);
+        }
+    }
 }

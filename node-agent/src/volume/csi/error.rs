@@ -49,8 +49,8 @@ pub enum Error {
     RemoveDir(#[source] io::Error),
     #[error("UnmountVolume.TearDown failed for volume {0:?} ")]
     TearDown(String, #[source] Box<Error>),
-    #[error("UnmountDevice failed")]
-    Unstage(#[source] Box<Error>),
+    #[error("failed while expanding volume")]
+    Expand(#[source] Box<Error>),
     #[error(transparent)]
     Attachment(#[from] attachment::Error),
     #[error(transparent)]

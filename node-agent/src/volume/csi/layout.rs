@@ -5,9 +5,11 @@
 //! plugins_registry/                                  plugin registration sockets
 //! plugins/DRIVER/                                    the driver's state and socket
 //! plugins/kubernetes.io/csi/DRIVER/HASH/globalmount  a volume, staged once for the node
+//! plugins/kubernetes.io/csi/DRIVER/HASH/vol_data.json  its metadata, until it is unstaged
 //! plugins/kubernetes.io/csi/volumeDevices/           staged block volumes, see [`Layout::staging`]
 //! pods/UID/volumes/kubernetes.io~csi/NAME/mount      a volume, published for a pod
 //! pods/UID/volumes/kubernetes.io~csi/NAME/vol_data.json  volume metadata, see [`Record`](super::record::Record)
+//! pods/UID/volumeDevices/kubernetes.io~csi/NAME      a symlink to a published block volume
 //! ```
 //!
 //! CSI driver manifests expect these directories below `/var/lib/kubelet`. A machine may run several agents,
@@ -72,11 +74,27 @@ impl Layout {
     pub fn staging(&self, volume: &Volume) -> PathBuf {
         match volume.mode {
             Mode::Block => self.devices().join("staging").join(&volume.name),
-            Mode::Filesystem => {
-                let place = self.plugins().join("kubernetes.io/csi").join(&volume.driver);
-                place.join(digest(&[&volume.handle])).join("globalmount")
-            }
+            Mode::Filesystem => self.staging_record(volume).join("globalmount"),
         }
+    }
+
+    /// Returns the directory of a volume's staging record, which is three levels below [`Self::staged`] for a
+    /// block volume, and two otherwise.
+    pub(super) fn staging_record(&self, volume: &Volume) -> PathBuf {
+        match volume.mode {
+            Mode::Block => self.devices().join(&volume.name).join("data"),
+            Mode::Filesystem => self.staged().join(&volume.driver).join(digest(&[&volume.handle])),
+        }
+    }
+
+    /// Returns the directory that holds all staged volumes.
+    pub(super) fn staged(&self) -> PathBuf {
+        self.plugins().join("kubernetes.io/csi")
+    }
+
+    /// Returns the path at which backup tools look for a pod's block volume.
+    pub(super) fn device_link(&self, pod_uid: &str, volume: &Volume) -> PathBuf {
+        self.root.join("pods").join(pod_uid).join("volumeDevices/kubernetes.io~csi").join(&volume.name)
     }
 
     /// Returns a volume's target path for a pod.
@@ -88,7 +106,7 @@ impl Layout {
     }
 
     fn devices(&self) -> PathBuf {
-        self.plugins().join("kubernetes.io/csi/volumeDevices")
+        self.staged().join("volumeDevices")
     }
 }
 

@@ -21,11 +21,14 @@
 //! | [`record`] | on-disk metadata of a pod's volume |
 //! | [`attachment`] | waits for volume attachment |
 //! | [`mount`], [`unmount`] | publishing and unpublishing |
-//! | [`maintenance`] | expansion, usage statistics and republishing |
+//! | `unstage` | unstaging, in the background |
+//! | [`expansion`] | expansion on the node |
+//! | [`maintenance`] | periodic expansion, usage statistics and republishing |
 
 pub mod attachment;
 pub mod driver;
 mod error;
+pub mod expansion;
 pub mod layout;
 pub mod maintenance;
 pub mod mount;
@@ -35,6 +38,7 @@ pub mod registration;
 #[cfg(test)]
 mod tests;
 pub mod unmount;
+mod unstage;
 pub mod volume;
 
 use std::{
@@ -66,9 +70,15 @@ pub struct Drivers {
     turns: KeyedMutex<Key>,
     /// Serializes writes to the Node and CSINode.
     writing: tokio::sync::Mutex<()>,
-    /// Volumes staged by this process. They are staged again after a restart, because the machine may have
-    /// rebooted.
-    staged: Mutex<HashSet<Key>>,
+    /// The staging paths of the volumes staged by this process. They are staged again after a restart, because
+    /// the machine may have rebooted.
+    staged: Mutex<HashSet<PathBuf>>,
+    /// Staging and target paths that this process was the first to request, without success so far. Only for
+    /// these does a final error prove that the driver has nothing to undo.
+    unconfirmed: Mutex<HashSet<PathBuf>>,
+    expansions: Mutex<BTreeMap<Key, expansion::State>>,
+    /// Notified when a pod has released a volume.
+    released: Notify,
     /// The latest volume usage statistics.
     usages: RwLock<Arc<Usages>>,
     /// The volumes listed in the Node's `volumesInUse`.
@@ -95,6 +105,9 @@ impl Drivers {
             turns: KeyedMutex::default(),
             writing: tokio::sync::Mutex::default(),
             staged: Mutex::default(),
+            unconfirmed: Mutex::default(),
+            expansions: Mutex::default(),
+            released: Notify::new(),
             usages: RwLock::default(),
             reported: watch::Sender::new(Vec::new()),
             changed: Notify::new(),
@@ -145,13 +158,22 @@ impl Drivers {
         read.map_err(std::io::Error::other).flatten()
     }
 
+    /// Reads the records of the volumes that may be staged.
+    async fn staging_records(&self) -> std::io::Result<Vec<Record>> {
+        let layout = self.layout.clone();
+        let read = tokio::task::spawn_blocking(move || record::staged(&layout)).await;
+        read.map_err(std::io::Error::other).flatten()
+    }
+
     /// Returns the sorted names for the Node's `volumesInUse`, or `None` if the records cannot be read.
     pub async fn in_use(&self) -> Option<Vec<String>> {
-        let records = self.records().await;
-        let records =
-            records.inspect_err(|error| warn!(%error, "cannot determine which volumes are in use")).ok()?;
-        let attached = records.iter().filter(|(_, record)| !record.attachment.is_empty());
-        let names: BTreeSet<String> = attached.map(|(_, record)| record.node_name()).collect();
+        let report = |error: &std::io::Error| warn!(%error, "cannot determine which volumes are in use");
+        // A staging record outlives the pods' records, so this order cannot miss a staged volume.
+        let published = self.records().await.inspect_err(report).ok()?;
+        let staged = self.staging_records().await.inspect_err(report).ok()?;
+        let records = published.iter().map(|(_, record)| record).chain(&staged);
+        let attached = records.filter(|record| !record.attachment.is_empty());
+        let names: BTreeSet<String> = attached.map(Record::node_name).collect();
         Some(names.into_iter().collect())
     }
 

@@ -3,12 +3,12 @@
 use std::{
     collections::{BTreeMap, HashMap},
     fs, io,
-    os::unix::fs::DirBuilderExt,
+    os::unix::fs::{DirBuilderExt, symlink},
     path::Path,
     sync::Arc,
 };
 
-use client::{attachments, volumes};
+use client::attachments;
 use k8s_openapi::{
     api::{
         core::v1::{PersistentVolume, Pod, Secret, SecretReference},
@@ -22,15 +22,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Error, attachment,
-    driver::{Capabilities, Driver},
-    key,
+    driver::{self, Capabilities, Driver},
     record::{self, Record},
+    unmount, unstage,
     volume::{Lifecycle, Mode, Volume},
 };
 use crate::{
     shared::Shared,
     spec,
-    volume::{payload::TokenSpec, persistent::Source, token},
+    volume::{
+        payload::TokenSpec,
+        persistent::{self, Ownership, Source},
+        token,
+    },
 };
 
 /// The key under which service account tokens are passed to drivers.
@@ -48,15 +52,10 @@ pub async fn set_up(
     let object = shared.csi.object(&volume.driver).await?;
     volume.check(object.as_deref())?;
     let driver = shared.csi.wait_for(&volume.driver).await?;
-    let must_attach =
-        volume.lifecycle == Lifecycle::Persistent && attachments::requires_attach(object.as_deref());
-    let id = attachments::attachment_name(&volume.driver, &volume.handle, &shared.options.node_name);
-    let mut record = Record::new(volume, if must_attach { id } else { String::new() });
     // If an earlier attempt already called the driver for this pod, keep that fact in the new record, so that
     // teardown still unpublishes the volume.
-    record.is_asked = steps.is_asked()?;
-    steps.save_record(&record)?;
-    let context = if must_attach {
+    steps.save_record(object.as_deref(), steps.is_asked()?)?;
+    let context = if steps.must_attach(object.as_deref()) {
         // Only the wait for the attachment is cancelable. The driver calls that follow must not be
         // interrupted.
         let waited = cancel.run_until_cancelled(attachment::wait(shared, volume)).await;
@@ -65,12 +64,14 @@ pub async fn set_up(
         attachment::Context::new()
     };
     let _turn = shared.csi.lock_volume(volume).await;
-    if !record.is_asked {
+    if !steps.is_asked()? {
         refuse_second_pod(shared, pod, volume).await?;
     }
-    record.is_asked = true;
-    steps.save_record(&record)?;
-    steps.run(&driver, object.as_deref(), context).await
+    let source = Box::pin(steps.run(&driver, object.as_deref(), context)).await?;
+    if let Source::Device(target) = &source {
+        steps.link_device(target)?;
+    }
+    Ok(source)
 }
 
 /// Enforces `ReadWriteOncePod`. The scheduler does too, but pods that set `nodeName` bypass it.
@@ -94,14 +95,19 @@ pub async fn republish(
     driver: &Driver,
 ) -> Result<(), Error> {
     let object = shared.csi.object(&volume.driver).await?;
-    let is_attached =
-        volume.lifecycle == Lifecycle::Persistent && attachments::requires_attach(object.as_deref());
-    let context = if is_attached {
+    let steps = Steps { shared, pod, volume };
+    let context = if steps.must_attach(object.as_deref()) {
         attachment::check_attached(shared, volume).await?
     } else {
         attachment::Context::new()
     };
-    Steps { shared, pod, volume }.run(driver, object.as_deref(), context).await.map(|_| ())
+    if let Source::Directory { path, .. } = Box::pin(steps.run(driver, object.as_deref(), context)).await? {
+        // The driver may have written new files.
+        let (kernel, ownership) = (Arc::clone(&shared.kernel), Ownership::of(pod));
+        tokio::task::spawn_blocking(move || persistent::apply_ownership(&*kernel, &path, ownership))
+            .await??;
+    }
+    Ok(())
 }
 
 /// Expands the filesystem of a pod's volume. The caller must hold the volume's lock.
@@ -109,22 +115,18 @@ pub async fn expand(
     shared: &Shared,
     pod: &Arc<Pod>,
     found: &PersistentVolume,
+    required_bytes: i64,
     driver: &Driver,
 ) -> Result<(), Error> {
     let volume = Volume::of_persistent(found, false).ok_or(Error::NotCsi)?;
     let capabilities = driver.capabilities().await?;
     let steps = Steps { shared, pod, volume: &volume };
     let layout = shared.csi.layout();
-    let required_bytes = volumes::capacity(found).units();
     let request = v1::NodeExpandVolumeRequest {
         volume_id: volume.handle.clone(),
         volume_path: layout.kubelet_path(&layout.target(spec::uid(pod), &volume)),
         capacity_range: Some(v1::CapacityRange { required_bytes, limit_bytes: 0 }),
-        staging_target_path: if capabilities.stage {
-            layout.kubelet_path(&layout.staging(&volume))
-        } else {
-            String::new()
-        },
+        staging_target_path: layout.kubelet_path(&layout.staging(&volume)),
         volume_capability: Some(volume.capability(capabilities, None)),
         secrets: steps.secrets(volume.expand_secret.as_ref(), "NodeExpandSecretRef").await?,
     };
@@ -146,8 +148,43 @@ impl Steps<'_> {
 
     /// Saves the volume's metadata record to disk, which guarantees that the volume is torn down when the pod
     /// terminates.
-    fn save_record(&self, record: &Record) -> Result<(), Error> {
+    fn save_record(&self, object: Option<&CSIDriver>, is_asked: bool) -> Result<(), Error> {
+        let record = Record { is_asked, ..self.record(object) };
         record.save(self.shared.csi.layout(), spec::uid(self.pod)).map_err(Error::SaveRecord)
+    }
+
+    fn record(&self, object: Option<&CSIDriver>) -> Record {
+        let Volume { driver, handle, .. } = self.volume;
+        let id = attachments::attachment_name(driver, handle, &self.shared.options.node_name);
+        Record::new(self.volume, if self.must_attach(object) { id } else { String::new() })
+    }
+
+    fn must_attach(&self, object: Option<&CSIDriver>) -> bool {
+        self.volume.lifecycle == Lifecycle::Persistent && attachments::requires_attach(object)
+    }
+
+    /// Notes the outcome of staging or publishing at `path`. Returns whether the driver has nothing to undo.
+    fn has_left_nothing(&self, path: &Path, outcome: &Result<(), driver::Error>) -> bool {
+        match outcome {
+            Ok(()) => {
+                self.shared.csi.unconfirmed.lock().remove(path);
+                false
+            }
+            Err(error) => error.is_final && self.shared.csi.unconfirmed.lock().remove(path),
+        }
+    }
+
+    fn link_device(&self, target: &Path) -> Result<(), Error> {
+        let layout = self.shared.csi.layout();
+        let link = layout.device_link(spec::uid(self.pod), self.volume);
+        if !link.is_symlink() {
+            link.parent().map_or(Ok(()), create_dir)?;
+            symlink(target, &link)?;
+            let name = &self.volume.name;
+            let text = format!("MapVolume.MapPodDevice succeeded for volume {name:?}");
+            self.shared.events(self.pod).normal("SuccessfulMountVolume", text);
+        }
+        Ok(())
     }
 
     async fn run(
@@ -159,7 +196,7 @@ impl Steps<'_> {
         let capabilities = driver.capabilities().await?;
         let is_staged = capabilities.stage && self.volume.lifecycle == Lifecycle::Persistent;
         if is_staged {
-            self.stage(driver, capabilities, publish_context.clone()).await?;
+            self.stage(driver, object, capabilities, publish_context.clone()).await?;
         }
         let layout = self.shared.csi.layout();
         let target = layout.target(spec::uid(self.pod), self.volume);
@@ -173,8 +210,10 @@ impl Steps<'_> {
             let place = if is_secret { &mut secrets } else { &mut volume_context };
             place.insert(TOKENS.to_owned(), tokens);
         }
+        // A kubelet passes the path for every block volume, even if the driver does not stage.
+        let has_staging = is_staged || self.volume.mode == Mode::Block;
         let staging =
-            if is_staged { layout.kubelet_path(&layout.staging(self.volume)) } else { String::new() };
+            if has_staging { layout.kubelet_path(&layout.staging(self.volume)) } else { String::new() };
         let request = v1::NodePublishVolumeRequest {
             volume_id: self.volume.handle.clone(),
             publish_context,
@@ -185,7 +224,16 @@ impl Steps<'_> {
             secrets,
             volume_context,
         };
-        driver.publish(request).await?;
+        if !self.is_asked()? {
+            self.save_record(object, true)?;
+            self.shared.csi.unconfirmed.lock().insert(target.clone());
+        }
+        let outcome = driver.publish(request).await;
+        // A driver that fails after mounting must still unpublish the volume.
+        if self.has_left_nothing(&target, &outcome) && unmount::remove(self.shared, &target).await.is_ok() {
+            self.save_record(object, false)?;
+        }
+        outcome?;
         Ok(match self.volume.mode {
             Mode::Block => Source::Device(target),
             Mode::Filesystem if self.volume.is_owned_by_group(object, capabilities) => {
@@ -198,16 +246,15 @@ impl Steps<'_> {
     async fn stage(
         &self,
         driver: &Driver,
+        object: Option<&CSIDriver>,
         capabilities: Capabilities,
         publish_context: attachment::Context,
     ) -> Result<(), Error> {
-        let key = key(self.volume);
-        if self.shared.csi.staged.lock().contains(&key) {
-            return Ok(());
-        }
         let layout = self.shared.csi.layout();
         let staging = layout.staging(self.volume);
-        create_dir(&staging)?;
+        if self.shared.csi.staged.lock().contains(&staging) {
+            return Ok(());
+        }
         let request = v1::NodeStageVolumeRequest {
             volume_id: self.volume.handle.clone(),
             publish_context,
@@ -216,8 +263,19 @@ impl Steps<'_> {
             secrets: self.secrets(self.volume.stage_secret.as_ref(), "NodeStageSecretRef").await?,
             volume_context: self.volume.attributes.clone(),
         };
-        driver.stage(request).await?;
-        self.shared.csi.staged.lock().insert(key);
+        let dir = layout.staging_record(self.volume);
+        if !record::exists(&dir) && unmount::is_absent(&staging).await? {
+            self.shared.csi.unconfirmed.lock().insert(staging.clone());
+        }
+        create_dir(&staging)?;
+        self.record(object).save_in(&dir).map_err(Error::SaveRecord)?;
+        let outcome = driver.stage(request).await;
+        if self.has_left_nothing(&staging, &outcome) {
+            // If this fails, the record stays and the volume is unstaged later.
+            drop(unstage::forget(self.shared, self.volume).await);
+        }
+        outcome?;
+        self.shared.csi.staged.lock().insert(staging);
         Ok(())
     }
 

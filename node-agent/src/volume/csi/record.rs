@@ -2,7 +2,7 @@
 //!
 //! A record is written before the first driver call and removed after the driver confirms teardown, so these
 //! files are the only source of truth for the node's volumes. A record has the same JSON keys as the
-//! kubelet's, plus `volumeMode`.
+//! kubelet's, plus `volumeMode`. A staged volume has one more record, which outlives those of its pods.
 
 use std::{
     fs, io,
@@ -41,8 +41,7 @@ pub struct Record {
     /// The VolumeAttachment, if the volume had to be attached.
     #[serde(rename = "attachmentID", default, skip_serializing_if = "String::is_empty")]
     pub attachment: String,
-    /// Whether the driver may have been called to stage or publish this volume. If not, there is nothing to
-    /// unpublish.
+    /// Whether the driver may have been called to publish this volume. If not, there is nothing to unpublish.
     #[serde(default)]
     pub is_asked: bool,
 }
@@ -82,18 +81,52 @@ impl Record {
 
     /// Saves the record for a pod atomically.
     pub fn save(&self, layout: &Layout, pod_uid: &str) -> io::Result<()> {
-        let dir = layout.published(pod_uid).join(&self.name);
-        fs::create_dir_all(&dir)?;
+        self.save_in(&layout.published(pod_uid).join(&self.name))
+    }
+
+    /// Saves the record in `dir` atomically.
+    pub(super) fn save_in(&self, dir: &Path) -> io::Result<()> {
+        fs::create_dir_all(dir)?;
         durable_file::Options::new().mode(0o644).write(&dir.join(FILE), serde_json::to_vec(self)?)
     }
 
     /// Removes the record and its directory.
     pub fn remove(&self, layout: &Layout, pod_uid: &str) -> io::Result<()> {
         let dir = layout.published(pod_uid).join(&self.name);
-        durable_file::remove_leftovers(&dir.join(FILE));
-        ignore_missing(fs::remove_file(dir.join(FILE)))?;
+        remove_file(&dir)?;
         ignore_missing(fs::remove_dir(dir))
     }
+}
+
+/// Whether `dir` has a record.
+pub(super) fn exists(dir: &Path) -> bool {
+    dir.join(FILE).exists()
+}
+
+/// Removes the record in `dir`, if any.
+pub(super) fn remove_file(dir: &Path) -> io::Result<()> {
+    durable_file::remove_leftovers(&dir.join(FILE));
+    ignore_missing(fs::remove_file(dir.join(FILE)))
+}
+
+/// Reads all staging records. Skips files that another program wrote, such as an earlier kubelet.
+pub(super) fn staged(layout: &Layout) -> io::Result<Vec<Record>> {
+    let mut found = Vec::new();
+    for parent in entries(&layout.staged())? {
+        let is_block = parent.ends_with("volumeDevices");
+        for dir in entries(&parent)? {
+            let dir = if is_block { dir.join("data") } else { dir };
+            let bytes = match fs::read(dir.join(FILE)) {
+                Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                    continue;
+                }
+                bytes => bytes?,
+            };
+            let record: Option<Record> = api::json::from_slice(&bytes).ok();
+            found.extend(record.filter(|record| layout.staging_record(&record.volume()) == dir));
+        }
+    }
+    Ok(found)
 }
 
 /// Reads a pod's volume records.

@@ -3,6 +3,7 @@
 
 mod driver;
 mod limit;
+mod teardown;
 
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 
@@ -17,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use self::driver::{Driver, Memory, NAME, WAIT_TIMEOUT};
+use super::{layout::Layout, record};
 use crate::{
     Agent, Options,
     cri::fake::Fake,
@@ -183,6 +185,13 @@ impl Node {
         std::mem::take(&mut *self.memory.calls.lock())
     }
 
+    /// Waits until no volume is staged.
+    async fn wait_unstaged(&self) {
+        let layout = Layout::new(&self.root());
+        self.wait("nothing is staged", async |_| record::staged(&layout).unwrap().is_empty().then_some(()))
+            .await;
+    }
+
     /// Returns the host path that the container mounts at `/data`.
     fn mounted(&self, container: &str) -> PathBuf {
         let config = self.runtime.config(container).unwrap();
@@ -233,6 +242,7 @@ async fn pods_share_a_volume_and_the_last_one_releases_it() {
     node.stop_agent().await;
     node.start_agent();
     node.remove_pod("two").await;
+    node.wait_unstaged().await;
     assert_eq!(node.calls(), ["unpublish disk", "unstage disk"]);
     assert!(Linux.mounts_below(&node.root()).unwrap().is_empty());
     assert_eq!(fs::read_to_string(node.dir.path().join("data/disk/row")).unwrap(), "kept");
@@ -351,7 +361,8 @@ async fn failed_operations_are_retried_across_restarts() {
     node.memory.failures.lock().push(("unstage", Status::unavailable("busy")));
     node.start_driver();
     node.wait_gone("web").await;
-    assert_eq!(node.calls(), ["unpublish disk", "unstage disk", "unpublish disk", "unstage disk"]);
+    node.wait_unstaged().await;
+    assert_eq!(node.calls(), ["unpublish disk", "unstage disk", "unstage disk"]);
     assert!(Linux.mounts_below(&node.root()).unwrap().is_empty());
 }
 
@@ -377,14 +388,18 @@ async fn block_and_inline_volumes_are_published() {
     node.client.all::<CSIDriver>().merge(NAME, &patch).await.unwrap();
     node.create_volume("raw", json!({"volumeMode": "Block"})).await;
     let devices = json!({"volumeDevices": [{"name": "v", "devicePath": "/dev/raw"}]});
-    node.create_pod("raw", json!({"persistentVolumeClaim": {"claimName": "raw"}}), devices).await;
+    let uid = node.create_pod("raw", json!({"persistentVolumeClaim": {"claimName": "raw"}}), devices).await;
     node.wait_running("raw").await;
     let device = node.runtime.config("raw").unwrap().devices[0].clone();
     assert_eq!(device.container_path, "/dev/raw");
     let kind =
         std::os::unix::fs::FileTypeExt::is_block_device(&fs::metadata(device.host_path).unwrap().file_type());
     assert!(kind);
+    assert!(node.root().join(format!("pods/{uid}/volumeDevices/kubernetes.io~csi/raw")).exists());
+    // A driver may leave its own files in the staging directory of a block volume.
+    fs::write(node.root().join("plugins/kubernetes.io/csi/volumeDevices/staging/raw/state"), "").unwrap();
     node.remove_pod("raw").await;
+    node.wait_unstaged().await;
     assert_eq!(node.calls(), ["stage raw", "publish raw", "unpublish raw", "unstage raw"]);
 }
 
