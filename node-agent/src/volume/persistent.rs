@@ -266,9 +266,12 @@ async fn find(shared: &Shared, pod: &Pod, volume: &Volume, name: &str) -> Result
     Ok(found)
 }
 
-/// Returns the name of a claim's volume, if the claim is bound and not terminating.
+/// Returns the name of a claim's volume, if the claim is bound and cannot vanish under the pod.
 fn bound_volume(claim: &PersistentVolumeClaim) -> Result<&str, ClaimError> {
-    if refs::is_terminating(claim) {
+    // The finalizer keeps a deleted claim for its scheduled pods, which must mount it again after a reboot.
+    let is_protected =
+        claim.metadata.finalizers.iter().flatten().any(|name| name == "kubernetes.io/pvc-protection");
+    if refs::is_terminating(claim) && !is_protected {
         return Err(ClaimError::Deleting);
     }
     let is_bound = claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
@@ -475,7 +478,10 @@ mod tests {
         assert_eq!(of(json!({})), Ok("v".into()));
         assert_eq!(of(json!({"status": {"phase": "Pending"}})), Err("PVC is not bound".into()));
         let ending = json!({"metadata": {"name": "c", "deletionTimestamp": "2026-01-01T00:00:00Z"}});
+        let mut protected = ending.clone();
+        protected["metadata"]["finalizers"] = json!(["kubernetes.io/pvc-protection"]);
         assert_eq!(of(ending), Err("PVC is being deleted".into()));
+        assert_eq!(of(protected), Ok("v".into()));
     }
 
     #[test]
