@@ -117,28 +117,28 @@ impl Supervisor {
     pub async fn run(mut self, shutdown: CancellationToken) {
         let work = async {
             let mut changes = self.pods.changes();
-            // Static pods start without waiting for the API server, which may itself be a static pod.
+            // Static pods are managed without waiting for the API server, which may itself be a static pod.
             let mut files = interval_at(Instant::now(), limits::MANIFESTS_CHECK);
             let pods = self.pods.clone();
             let synced = pods.wait_synced();
             tokio::pin!(synced);
-            while !self.synced {
-                tokio::select! {
-                    () = &mut synced => self.synced = true,
-                    _ = files.tick(), if self.manifests.is_some() => self.read_manifests(&shutdown),
-                }
-            }
-            self.read_manifests(&shutdown);
-            info!(pods = self.pods.len(), "the pod list is synced");
             self.listen().await;
-            self.relist(&shutdown).await;
             let mut relist = self.relist_timer();
             let mut clock = client::clock::Reading::now();
             let mut strays = interval_at(Instant::now(), limits::VOLUME_GC);
             let mut reopen = interval_at(Instant::now() + limits::EVENTS_RETRY, limits::EVENTS_RETRY);
             loop {
                 tokio::select! {
-                    key = changes.next() => self.on_pod_change(&key, &shutdown),
+                    () = &mut synced, if !self.synced => {
+                        self.synced = true;
+                        info!(pods = self.pods.len(), "the pod list is synced");
+                        self.read_manifests(&shutdown);
+                        self.relist(&shutdown).await;
+                        self.mirror();
+                        relist.reset();
+                        strays.reset_immediately();
+                    }
+                    key = changes.next(), if self.synced => self.on_pod_change(&key, &shutdown),
                     event = next_event(&mut self.events) => match event {
                         Some(event) => self.on_runtime_event(event),
                         None => {
@@ -159,7 +159,7 @@ impl Supervisor {
                         self.relist(&shutdown).await;
                         self.mirror();
                     }
-                    _ = strays.tick() => self.remove_stray_dirs(&shutdown).await,
+                    _ = strays.tick(), if self.synced => self.remove_stray_dirs(&shutdown).await,
                     _ = files.tick(), if self.manifests.is_some() => self.read_manifests(&shutdown),
                     Some(order) = self.orders.recv() => self.on_stop_request(&order.uid, order.stop, &shutdown),
                     Some(done) = self.tasks.join_next_with_id() => {
@@ -361,7 +361,8 @@ impl Supervisor {
         }
         let known: HashSet<String> = self.pods.list().iter().map(|p| spec::uid(p).to_owned()).collect();
         let unknown = inventory.pods.keys().filter(|uid| {
-            self.manifests_known
+            self.synced
+                && self.manifests_known
                 && !known.contains(*uid)
                 && !self.workers.contains_key(*uid)
                 && !self.orphans.contains(*uid)

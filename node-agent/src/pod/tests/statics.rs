@@ -159,3 +159,26 @@ async fn only_static_pods_start_before_the_services_are_listed() {
     node.wait_until("it has restarted", || node.count("start_container app") == 2).await;
     assert!(has_address());
 }
+
+#[tokio::test(start_paused = true)]
+async fn static_pods_are_restarted_and_replaced_before_the_pods_are_listed() {
+    let mut node = Node::start().await;
+    node.create(json!({"containers": [{"name": "app", "image": "web:1"}]})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.stop_agent().await;
+    node.objects.fail_conversion(&api::GroupVersionResource::new("", "v1", "pods"), true);
+    let file = node.dir.path().join("manifests/p.yaml");
+    fs::create_dir(node.dir.path().join("manifests")).unwrap();
+    fs::write(&file, manifest("web:1")).unwrap();
+    node.start_agent();
+    let pause = || tokio::time::sleep(Duration::from_secs(30));
+    pause().await;
+
+    node.runtime.exit("web", 1);
+    pause().await;
+    assert_eq!(node.count("start_container web"), 2);
+    fs::write(&file, manifest("setup:1")).unwrap();
+    pause().await;
+    assert_eq!(node.count("start_container web"), 3);
+    assert_eq!(node.count("stop_container app"), 0);
+}
