@@ -112,7 +112,7 @@ impl Host for Local {
     }
 
     fn manifests(&self, options: &Options) -> Option<ManifestDirectory> {
-        Some(ManifestDirectory::new(options.manifests_dir(), &options.node_name))
+        Some(ManifestDirectory::new(options))
     }
 
     async fn pods_with_files(&self, options: &Options) -> LogDirs {

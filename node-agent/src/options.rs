@@ -117,6 +117,9 @@ pub struct Options {
     pub shutdown_grace_period_critical_pods: Duration,
     /// Directory of static pod manifests. Default: `manifests` in `root_dir`.
     pub static_pod_path: Option<PathBuf>,
+    /// The API's validation of pods, for static pods. Without it, only their names and references are checked.
+    #[serde(skip)]
+    pub validate_static_pod: Option<crate::manifest::Validate>,
     /// Whether pods without a seccomp profile use `RuntimeDefault`. Equivalent to the kubelet's
     /// `seccompDefault`.
     pub seccomp_default: bool,
@@ -211,6 +214,7 @@ impl Default for Options {
             shutdown_grace_period: Duration::ZERO,
             shutdown_grace_period_critical_pods: Duration::ZERO,
             static_pod_path: None,
+            validate_static_pod: None,
             seccomp_default: false,
             allowed_unsafe_sysctls: Vec::new(),
             kubelet_version: concat!("v1.37.0-kontiki", env!("CARGO_PKG_VERSION")).into(),

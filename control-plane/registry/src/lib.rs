@@ -94,3 +94,4 @@ pub use options::{Apis, InvalidOptions, Options, VersionSource};
 pub use policy::type_warnings;
 pub use registry::{Registry, WeakRegistry};
 pub use storage::{Readiness, Snapshot, encryption};
+pub use strategy::static_pod::validate_static_pod;

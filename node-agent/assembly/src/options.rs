@@ -467,6 +467,7 @@ impl Options {
             seccomp_default: self.seccomp_default,
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
             static_pod_path: self.static_pod_path.clone(),
+            validate_static_pod: Some(registry::validate_static_pod),
             eviction_hard: self.eviction_hard.clone(),
             eviction_soft: self.eviction_soft.clone(),
             eviction_soft_grace_period: self.eviction_soft_grace_period.clone(),

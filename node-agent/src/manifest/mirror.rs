@@ -9,7 +9,7 @@ use k8s_openapi::{
 };
 use tracing::warn;
 
-use super::{MIRROR, Pods};
+use super::{MIRROR, Pods, SEEN};
 use crate::spec;
 
 /// Returns the static pod UID in a mirror pod's annotation, or `None` for other pods. The annotation is
@@ -83,7 +83,9 @@ pub async fn apply(client: Client, node: String, plan: Plan) {
 fn mirror(pod: &Pod, node: &str, node_uid: &str) -> Pod {
     let mut mirror = pod.clone();
     let hash = mirror.metadata.uid.take().unwrap_or_default();
-    mirror.metadata.annotations.get_or_insert_default().insert(MIRROR.into(), hash);
+    let annotations = mirror.metadata.annotations.get_or_insert_default();
+    annotations.insert(MIRROR.into(), hash);
+    annotations.insert(SEEN.into(), format!("{:.9}", client::clock::now()));
     let owner = OwnerReference { controller: Some(true), ..crate::node::owner_reference(node, node_uid) };
     mirror.metadata.owner_references = Some(vec![owner]);
     mirror.status = Some(PodStatus { phase: Some("Pending".into()), ..PodStatus::default() });
@@ -122,6 +124,7 @@ mod tests {
         let mirrored = mirror(&statics["hash-a"], "n1", "node-uid");
         assert_eq!((hash(&mirrored), mirrored.metadata.uid.as_deref()), (Some("hash-a"), None));
         assert_eq!(super::static_pod(&statics, &mirrored).map(|of| spec::name(of)), Some("a"));
+        spec::annotations(&mirrored.metadata)[SEEN].parse::<jiff::Timestamp>().unwrap();
         let forged = pod("mine", "7", Some("hash-a"));
         assert!(super::static_pod(&statics, &forged).is_none());
         let owner = json!(mirrored.metadata.owner_references);

@@ -1,8 +1,8 @@
 //! Static pods, which are defined by manifests on the node and run even without the API server.
 //!
-//! Each file contains one Pod. The UID is a hash of the file's content and location, so editing the file
-//! creates a new pod. A mirror pod ([`mirror`]) makes it visible in the API; deleting the mirror does not
-//! stop the pod.
+//! Each file contains one Pod. The UID is a hash of the parsed document and its location, so any edit other
+//! than of comments or formatting creates a new pod. A mirror pod ([`mirror`]) makes it visible in the API;
+//! deleting the mirror does not stop the pod.
 
 pub mod mirror;
 
@@ -14,10 +14,12 @@ use std::{
     time::SystemTime,
 };
 
+use api::status::Cause;
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod, Toleration, Volume};
+use serde_json::Value;
 use tracing::warn;
 
-use crate::{limits, references, spec};
+use crate::{Options, limits, references, spec};
 
 /// Annotation: where a pod comes from, `file` for static ones.
 pub const SOURCE: &str = "kubernetes.io/config.source";
@@ -25,6 +27,11 @@ pub const SOURCE: &str = "kubernetes.io/config.source";
 pub const HASH: &str = "kubernetes.io/config.hash";
 /// Mirror pod annotation: the hash of the corresponding static pod.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
+/// Mirror pod annotation: when the agent created the mirror pod.
+const SEEN: &str = "kubernetes.io/config.seen";
+
+/// Returns the reasons for which the API would reject a new Pod.
+pub type Validate = fn(Value) -> Vec<Cause>;
 
 /// Static pods by their UID.
 pub type Pods = BTreeMap<String, Arc<Pod>>;
@@ -53,23 +60,40 @@ enum Error {
     References,
     #[error("the name {0:?} is invalid or used twice")]
     Name(String),
+    #[error("{}: {}", .0.field, .0.message)]
+    Invalid(Cause),
 }
 
 /// A directory of manifests.
 #[derive(Debug)]
 pub struct ManifestDirectory {
     path: PathBuf,
-    node: String,
+    parser: Parser,
     /// The stamp and the last valid pod of each file.
     files: BTreeMap<PathBuf, (Stamp, Option<Arc<Pod>>)>,
     checks: u64,
     reported: Option<Pods>,
 }
 
+/// Converts manifests to static pods of one node.
+#[derive(Debug, Default)]
+struct Parser {
+    node: String,
+    validate: Option<Validate>,
+    /// The UIDs of the pods that had a directory when the agent started.
+    existing: BTreeSet<String>,
+}
+
 impl ManifestDirectory {
     /// Creates a reader for a node's manifest directory, which need not exist.
-    pub fn new(path: PathBuf, node: &str) -> Self {
-        Self { path, node: node.to_owned(), files: BTreeMap::new(), checks: 0, reported: None }
+    pub fn new(options: &Options) -> Self {
+        let dirs = fs::read_dir(options.pods_dir()).into_iter().flatten().flatten();
+        let parser = Parser {
+            node: options.node_name.clone(),
+            validate: options.validate_static_pod,
+            existing: dirs.filter_map(|dir| dir.file_name().into_string().ok()).collect(),
+        };
+        Self { path: options.manifests_dir(), parser, files: BTreeMap::new(), checks: 0, reported: None }
     }
 
     /// Returns all static pods if they changed since the last call. A file that cannot be read keeps its pod.
@@ -83,7 +107,7 @@ impl ManifestDirectory {
             let (is_changed, mut kept) =
                 before.remove(&path).map_or((true, None), |(old, pod)| (old != stamp, pod));
             if is_changed || is_full {
-                match read(&path).and_then(|bytes| pod(&bytes, &path.to_string_lossy(), &self.node)) {
+                match read(&path).and_then(|bytes| self.parser.pod(&bytes, &path.to_string_lossy())) {
                     Ok(pod) => kept = Some(Arc::new(pod)),
                     Err(why) if is_changed || matches!(why, Error::Read(_)) => {
                         warn!(path = %path.display(), %why, "a static pod manifest is invalid");
@@ -139,10 +163,31 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
     Ok(fs::read(path)?)
 }
 
-/// Parses a JSON or YAML manifest into a static pod for `node`.
-fn pod(manifest: &[u8], source: &str, node: &str) -> Result<Pod, Error> {
-    let options = serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true };
-    let value = api::yaml::document(manifest, options).map_err(Box::new)?;
+impl Parser {
+    /// Parses a JSON or YAML manifest.
+    fn pod(&self, manifest: &[u8], source: &str) -> Result<Pod, Error> {
+        let options = serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true };
+        let value = api::yaml::document(manifest, options).map_err(Box::new)?;
+        let uid = |content: &[u8]| {
+            format!("{:032x}", hash(&[content, b"host:", self.node.as_bytes(), b"file:", source.as_bytes()]))
+        };
+        // Earlier versions hashed the file's bytes and validated less. An upgrade must not stop their pods.
+        let earlier = uid(manifest);
+        if self.existing.contains(&earlier) {
+            return static_pod(value, earlier, &self.node);
+        }
+        let current = uid(api::json::canonical(&value).as_bytes());
+        let pod = static_pod(value, current, &self.node)?;
+        let object = serde_json::to_value(&pod)?;
+        match self.validate.and_then(|validate| validate(object).into_iter().next()) {
+            Some(cause) => Err(Error::Invalid(cause)),
+            None => Ok(pod),
+        }
+    }
+}
+
+/// Converts a parsed manifest to a static pod for `node`.
+fn static_pod(value: Value, uid: String, node: &str) -> Result<Pod, Error> {
     if value["kind"] != "Pod" || value["apiVersion"] != "v1" {
         return Err(Error::Kind);
     }
@@ -153,7 +198,6 @@ fn pod(manifest: &[u8], source: &str, node: &str) -> Result<Pod, Error> {
     if has_references(&pod) {
         return Err(Error::References);
     }
-    let uid = format!("{:032x}", hash(&[manifest, b"host:", node.as_bytes(), b"file:", source.as_bytes()]));
     let meta = &mut pod.metadata;
     meta.name = Some(format!("{}-{}", meta.name.take().unwrap_or_default(), node.to_lowercase()));
     meta.namespace = meta.namespace.take().filter(|n| !n.is_empty()).or_else(|| Some("default".into()));
@@ -237,13 +281,50 @@ mod tests {
 
     const MANIFEST: &str = "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec:\n  containers: [{name: web, image: \"web:1\"}]\n";
 
+    fn parse(manifest: &str, source: &str, node: &str) -> Result<Pod, Error> {
+        Parser { node: node.to_owned(), ..Parser::default() }.pod(manifest.as_bytes(), source)
+    }
+
+    fn open(path: PathBuf) -> ManifestDirectory {
+        let options = Options { node_name: "n1".into(), static_pod_path: Some(path), ..Options::default() };
+        ManifestDirectory::new(&options)
+    }
+
+    #[test]
+    fn comments_and_formatting_do_not_change_the_uid() {
+        let uid = |text: &str| parse(text, "f", "n").unwrap().metadata.uid;
+        assert_eq!(uid(&format!("# Note.\n{}", MANIFEST.replace('"', "'"))), uid(MANIFEST));
+        assert_ne!(uid(&MANIFEST.replace("web:1", "web:2")), uid(MANIFEST));
+    }
+
+    #[test]
+    fn an_invalid_pod_is_skipped_unless_an_earlier_version_started_it() {
+        let root = tempfile::tempdir().unwrap();
+        let file = root.path().join("web.yaml");
+        fs::write(&file, MANIFEST).unwrap();
+        let options = Options {
+            node_name: "n1".into(),
+            root_dir: root.path().into(),
+            static_pod_path: Some(file.clone()),
+            validate_static_pod: Some(|_| vec![Cause::required("spec.x", "")]),
+            ..Options::default()
+        };
+        let uids =
+            || Vec::from_iter(ManifestDirectory::new(&options).changed().unwrap().unwrap().into_keys());
+        assert!(uids().is_empty());
+        let earlier = format!("{MANIFEST}host:n1file:{}", file.display());
+        let earlier = format!("{:032x}", hash(&[earlier.as_bytes()]));
+        fs::create_dir_all(options.pod_dir(&earlier)).unwrap();
+        assert_eq!(uids(), [earlier]);
+    }
+
     #[test]
     fn a_manifest_is_a_pod_of_this_node() {
-        let pod = super::pod(MANIFEST.as_bytes(), "/m/web.yaml", "Node-1").unwrap();
+        let pod = parse(MANIFEST, "/m/web.yaml", "Node-1").unwrap();
         assert_eq!((spec::namespace(&pod), spec::name(&pod)), ("default", "web-node-1"));
         assert_eq!(spec::of(&pod).node_name.as_deref(), Some("Node-1"));
         assert_eq!(spec::annotations(&pod.metadata)[HASH], spec::uid(&pod));
-        let elsewhere = super::pod(MANIFEST.as_bytes(), "/m/web.yaml", "node-2").unwrap();
+        let elsewhere = parse(MANIFEST, "/m/web.yaml", "node-2").unwrap();
         assert_ne!(spec::uid(&elsewhere), spec::uid(&pod));
         for wrong in [
             "apiVersion: v1\nkind: Pod\nmetadata: {name: x}\nspec: {containers: [{name: a}, {name: a}]}",
@@ -254,14 +335,14 @@ mod tests {
             "apiVersion: v1\nkind: Pod\nmetadata: {name: x}\nspec: {serviceAccountName: admin, containers: [{name: a}]}",
             "apiVersion: v1\nkind: Pod\nmetadata: {name: x}\nspec: {containers: [{name: a}], volumes: [{name: v, secret: {secretName: s}}]}",
         ] {
-            assert!(super::pod(wrong.as_bytes(), "f", "n").is_err(), "{wrong}");
+            assert!(parse(wrong, "f", "n").is_err(), "{wrong}");
         }
     }
 
     #[test]
     fn the_directory_is_reread_when_it_changes() {
         let directory = tempfile::tempdir().unwrap();
-        let mut manifest_dir = ManifestDirectory::new(directory.path().join("manifests"), "n1");
+        let mut manifest_dir = open(directory.path().join("manifests"));
         assert_eq!(manifest_dir.changed().unwrap(), Some(Pods::new()));
         assert_eq!(manifest_dir.changed().unwrap(), None);
         fs::create_dir(directory.path().join("manifests")).unwrap();
@@ -278,7 +359,7 @@ mod tests {
     fn a_manifest_gets_the_defaults_of_the_api() {
         let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: x}\nspec: {hostNetwork: true, serviceAccountName: '', \
                     volumes: [{name: v}], containers: [{name: a, ports: [{containerPort: 80}]}]}";
-        let pod = super::pod(text.as_bytes(), "f", "n").unwrap();
+        let pod = parse(text, "f", "n").unwrap();
         assert_eq!(spec::ports(&pod).next().unwrap().host_port, Some(80));
         assert!(spec::of(&pod).volumes.as_ref().unwrap()[0].empty_dir.is_some());
     }
@@ -289,10 +370,10 @@ mod tests {
         let [first, last] = ["a", "b"].map(|name| directory.path().join(name));
         fs::write(first, MANIFEST).unwrap();
         fs::write(&last, MANIFEST).unwrap();
-        let mut single = ManifestDirectory::new(last.clone(), "n1");
+        let mut single = open(last.clone());
         let pods = single.changed().unwrap().unwrap();
         assert_eq!(pods.len(), 1);
-        assert_eq!(ManifestDirectory::new(directory.path().into(), "n1").changed().unwrap(), Some(pods));
+        assert_eq!(open(directory.path().into()).changed().unwrap(), Some(pods));
         fs::write(&last, "").unwrap();
         for _ in 1..REREAD_CHECKS {
             assert_eq!(single.changed().unwrap(), None);

@@ -35,6 +35,7 @@ pub(super) const KEY_TABLE: &[KeyRow] = &[
         "container.apparmor.security.beta.kubernetes.io/*",
         "container.seccomp.security.alpha.kubernetes.io/*", "seccomp.security.alpha.kubernetes.io/pod",
         "kubernetes.io/config.hash", "kubernetes.io/config.mirror", "kubernetes.io/config.source",
+        "kubernetes.io/config.seen",
     ]),
     // The controller then points the volume at the copy that the backup location records.
     row("volume-restored", VOLUME, &[VOLUME_BACKUPS], &["volumes.kontiki.io/restored"]),

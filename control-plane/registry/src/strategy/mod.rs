@@ -43,6 +43,7 @@ pub(crate) mod rules;
 mod service;
 pub(crate) mod service_cidr;
 mod signing_request;
+pub(crate) mod static_pod;
 pub(crate) mod status;
 mod storage;
 mod storage_driver;
