@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use client::{Informer, events::Recorder};
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
+use k8s_openapi::api::{
+    core::v1::{Node, Pod, Service},
+    node::v1::RuntimeClass,
+};
 use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
 
@@ -81,6 +84,8 @@ pub struct Shared {
     pub dra: dra::Drivers,
     /// Services, for service environment variables.
     pub services: Informer<Service>,
+    /// RuntimeClasses, so that sandboxes can be created while the API is down. `None` on a simulated node.
+    pub runtime_classes: Option<Informer<RuntimeClass>>,
     /// An informer for this agent's Node only.
     pub own_node: Informer<Node>,
     /// The pod status writer.

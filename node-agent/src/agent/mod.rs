@@ -243,6 +243,7 @@ impl Agent {
             devices,
             dra: dra::Drivers::load(&self.options),
             services: cluster.get::<Service>(),
+            runtime_classes: (!self.is_simulated).then(|| cluster.get()),
             own_node: informers
                 .select(Selection::of_fields(&format!("metadata.name={}", self.options.node_name))),
             node: RwLock::new(status::Node { ips: self.options.node_ips(), runtime: runtime_name }),

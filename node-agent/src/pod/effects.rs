@@ -160,6 +160,10 @@ async fn handler(shared: &Shared, pod: &Pod) -> cri::Result<String> {
     let Some(name) = spec::of(pod).runtime_class_name.as_deref().filter(|name| !name.is_empty()) else {
         return Ok(String::new());
     };
+    if let Some(class) = shared.runtime_classes.as_ref().and_then(|classes| classes.by_name(name)) {
+        return Ok(class.handler.clone());
+    }
+    // The cache may not have a new class yet.
     let class = shared.client.all::<RuntimeClass>().get(name).await;
     let failed = |e| cri::Error::new(cri::Kind::Failed, format!("failed to lookup RuntimeClass {name}: {e}"));
     class.map(|class| class.handler).map_err(failed)

@@ -132,6 +132,25 @@ async fn init_containers_run_in_turn_and_sidecars_stay() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_sandbox_is_created_while_its_runtime_class_cannot_be_read() {
+    let node = Node::start().await;
+    for name in ["safe", "other"] {
+        let class = json!({"metadata": {"name": name}, "handler": ""});
+        node.client.create::<RuntimeClass>(&serde_json::from_value(class).unwrap()).await.unwrap();
+    }
+    node.runtime.refuse("run_sandbox", 3, crate::cri::Error::new(crate::cri::Kind::Failed, "not yet"));
+    node.create(json!({"runtimeClassName": "safe", "containers": [{"name": "web", "image": "web:1"}]})).await;
+    node.wait_for_event("FailedCreatePodSandBox", "not yet").await;
+    // Make lists, watches and reads of the class fail.
+    node.objects
+        .fail_conversion(&api::GroupVersionResource::new("node.k8s.io", "v1", "runtimeclasses"), true);
+    node.objects.refuse_watches(true);
+    node.objects.break_watches();
+    node.client.all::<RuntimeClass>().delete("safe").await.unwrap();
+    node.wait_until("it runs", || node.runtime.running() == ["web"]).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_user_namespace_applies_to_the_whole_pod() {
     let node = Node::start().await;
     node.create(json!({"hostUsers": false, "runtimeClassName": "safe", "containers": [{

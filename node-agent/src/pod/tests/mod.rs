@@ -138,6 +138,7 @@ impl Node {
             references: References::new(objects, shutdown.clone()),
             csi: csi::Drivers::new(self.dir.path(), informers.get::<CSIDriver>()),
             services: informers.get::<Service>(),
+            runtime_classes: Some(informers.get()),
             own_node: informers.select(Selection::of_fields("metadata.name=n1")),
             reporter: reporter.clone(),
             allocations: Allocations::new(CAPACITY),
