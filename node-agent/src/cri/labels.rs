@@ -26,6 +26,8 @@ pub const RESOURCES: &str = "io.kontiki.container.resources";
 pub const VOLUME_IMAGES: &str = "io.kontiki.container.volumeImages";
 /// Annotation: the preStop hook as JSON, used when the Pod object is no longer available.
 pub const PRE_STOP: &str = "io.kubernetes.container.preStopHandler";
+/// Annotation: the container's ports as JSON, for tools that read the runtime.
+pub const PORTS: &str = "io.kubernetes.container.ports";
 /// Annotation: present if `recursiveReadOnly: IfPossible` fell back to plain read-only mounts. Kontiki-specific.
 pub const PLAIN_READ_ONLY: &str = "io.kontiki.container.plainReadOnly";
 /// Annotation: the pod's grace period in seconds, used when the Pod object is no longer available.

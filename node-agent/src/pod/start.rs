@@ -385,6 +385,7 @@ impl Start {
     fn annotations(&self, container: &Container, images: &volume::mounts::Images) -> HashMap<String, String> {
         let policy = container.termination_message_policy.clone().unwrap_or_else(|| "File".into());
         let pre_stop = container.lifecycle.as_ref().and_then(|hooks| hooks.pre_stop.as_ref());
+        let ports = container.ports.as_ref().filter(|ports| !ports.is_empty());
         [
             (labels::HASH, spec::hash(container)),
             (labels::RESTART_COUNT, self.restarts.to_string()),
@@ -397,6 +398,7 @@ impl Start {
         ]
         .into_iter()
         .chain(pre_stop.map(|hook| (labels::PRE_STOP, json!(hook).to_string())))
+        .chain(ports.map(|ports| (labels::PORTS, json!(ports).to_string())))
         .map(|(key, value)| (key.to_owned(), value))
         .collect()
     }

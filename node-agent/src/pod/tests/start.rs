@@ -251,3 +251,13 @@ async fn a_missing_pull_secret_is_reported() {
     node.wait_for_event("FailedToRetrieveImagePullSecret", "(login)").await;
     node.wait_for_pod("ready", is_ready).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_container_is_annotated_with_its_ports() {
+    let node = Node::start().await;
+    node.create(json!({"containers": [{"name": "web", "image": "web:1", "ports": [{"containerPort": 80}]}]}))
+        .await;
+    node.wait_for_pod("ready", is_ready).await;
+    let annotations = node.runtime.config("web").unwrap().annotations;
+    assert!(annotations[crate::cri::labels::PORTS].contains(r#""containerPort":80"#));
+}
