@@ -8,6 +8,7 @@
 //! Credentials are never written to disk or logged.
 
 mod config;
+pub mod keyring;
 mod pattern;
 
 use std::{

@@ -32,11 +32,15 @@ pub fn matches(pattern: &str, repository: &str) -> bool {
         && image.path.starts_with(pattern.path)
 }
 
-/// Matches one host label against a glob in which `*` matches any text.
+/// Matches one host label against a glob in which `*` matches any text. It does not backtrack, because
+/// tenants choose both arguments.
 fn is_like(glob: &str, label: &str) -> bool {
-    let Some((before, after)) = glob.split_once('*') else { return glob == label };
-    let Some(rest) = label.strip_prefix(before) else { return false };
-    (0..=rest.len()).filter_map(|at| rest.get(at..)).any(|ending| is_like(after, ending))
+    let Some((prefix, rest)) = glob.split_once('*') else { return glob == label };
+    let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let Some(between) = label.strip_prefix(prefix).and_then(|label| label.strip_suffix(suffix)) else {
+        return false;
+    };
+    middle.split('*').try_fold(between, |left, part| left.split_once(part).map(|(_, after)| after)).is_some()
 }
 
 #[cfg(test)]
@@ -53,6 +57,9 @@ mod tests {
             ("app*.k8s.io", "web.k8s.io/x", false),
             ("registry.io:5000/team", "registry.io:5000/team/app:1", true),
             ("registry.io:5000/team", "registry.io:5000/other/app", false),
+            ("a*b*c*a.io", "acbca.io/x", true),
+            ("a*b*c*a.io", "acba.io/x", false),
+            ("a*a.io", "a.io/x", false),
             ("registry.io", "registry.io:5000/app", false),
             ("docker.io/library", "nginx:1", true),
         ] {

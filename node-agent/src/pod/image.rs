@@ -1,12 +1,13 @@
 //! Image pull policies, credentials and references.
 
 use k8s_openapi::api::core::v1::Secret;
-use serde_json::{Value, json};
+use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::{
     budget::Budget,
-    cri::{Reference, canonical_registry, v1},
+    credential_provider::keyring::{self, Format},
+    cri::{Reference, v1},
     limits,
 };
 
@@ -63,72 +64,27 @@ pub fn with_tag(image: &str) -> Result<(Reference, String), InvalidName> {
 
 /// Returns the pull secret entries that match an image, most specific first.
 pub fn credentials<'a>(image: &Reference, secrets: impl Iterator<Item = &'a Secret>) -> Vec<Credentials> {
-    let mut found = Vec::new();
     let budget = Budget::new("the pull secrets", limits::PULL_SECRETS_BYTES_MAX);
-    for secret in secrets {
-        for (key, entry) in auths(secret, &budget) {
-            let bare = key.trim_start_matches("https://").trim_start_matches("http://");
-            let bare = bare.trim_end_matches('/').trim_end_matches("/v1").trim_end_matches("/v2");
-            if matches(image, bare) {
-                let auth = auth(&entry, &image.registry);
-                let secrets = json!([auth.username, auth.password, auth.identity_token, auth.registry_token]);
-                let hash = format!("sha256:{:x}", Sha256::digest(secrets.to_string()));
-                let proofs =
-                    secret.metadata.uid.iter().map(|uid| format!("uid:{uid}")).chain([hash]).collect();
-                found.push((bare.len(), Credentials { auth: Some(auth), proofs }));
-            }
-        }
-    }
-    found.sort_by_key(|(length, _)| std::cmp::Reverse(*length));
-    found.into_iter().map(|(_, credentials)| credentials).collect()
+    let all = secrets.flat_map(|secret| {
+        let found = entries(secret, &budget).unwrap_or_default();
+        found.into_iter().map(move |(key, auth)| (key, (secret, auth)))
+    });
+    let identified = |(secret, auth): (&Secret, v1::AuthConfig)| {
+        let secrets = json!([auth.username, auth.password, auth.identity_token, auth.registry_token]);
+        let hash = format!("sha256:{:x}", Sha256::digest(secrets.to_string()));
+        let proofs = secret.metadata.uid.iter().map(|uid| format!("uid:{uid}")).chain([hash]).collect();
+        Credentials { auth: Some(auth), proofs }
+    };
+    keyring::select(&image.name(), all).into_iter().map(identified).collect()
 }
 
-fn matches(image: &Reference, key: &str) -> bool {
-    let (host, path) = key.split_once('/').unwrap_or((key, ""));
-    let is_host = match host.strip_prefix("*.") {
-        Some(suffix) => image.registry.split_once('.').is_some_and(|(_, rest)| rest == suffix),
-        None => canonical_registry(host) == image.registry,
-    };
-    let rest = image.repository.strip_prefix(path);
-    is_host && (path.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')))
-}
-
-/// Returns the entries of a pull secret, or none if it exceeds `budget`.
-fn auths(secret: &Secret, budget: &Budget) -> Vec<(String, Value)> {
-    let data = |key: &str| secret.data.as_ref()?.get(key).map(|bytes| bytes.0.as_slice());
-    let parsed = |bytes: &[u8]| {
-        budget.spend(bytes.len()).ok()?;
-        api::json::from_slice::<Value>(bytes).ok()
-    };
-    let entries = match data(".dockerconfigjson") {
-        Some(bytes) => parsed(bytes).and_then(|v| v.get("auths").cloned()),
-        None => data(".dockercfg").and_then(parsed),
-    };
-    match entries {
-        Some(Value::Object(map)) => map.into_iter().collect(),
-        _ => Vec::new(),
-    }
-}
-
-fn auth(entry: &Value, registry: &str) -> v1::AuthConfig {
-    let text = |key: &str| entry.get(key).and_then(Value::as_str).unwrap_or("").to_owned();
-    let mut auth = v1::AuthConfig {
-        username: text("username"),
-        password: text("password"),
-        identity_token: text("identitytoken"),
-        registry_token: text("registrytoken"),
-        server_address: registry.to_owned(),
-        auth: String::new(),
-    };
-    let decoded = base64::Engine::decode(&base64::engine::general_purpose::STANDARD, text("auth")).ok();
-    let pair = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
-    if let Some((user, password)) = pair.as_deref().and_then(|p| p.split_once(':'))
-        && auth.username.is_empty()
-    {
-        auth.username = user.to_owned();
-        auth.password = password.to_owned();
-    }
-    auth
+/// Returns the entries of a pull secret, or `None` if it is malformed or exceeds `budget`.
+fn entries(secret: &Secret, budget: &Budget) -> Option<Vec<(String, v1::AuthConfig)>> {
+    let (bytes, format) = [(".dockerconfigjson", Format::ConfigJson), (".dockercfg", Format::Dockercfg)]
+        .into_iter()
+        .find_map(|(key, format)| Some((&secret.data.as_ref()?.get(key)?.0, format)))?;
+    budget.spend(bytes.len()).ok()?;
+    keyring::parse(bytes, format)
 }
 
 #[cfg(test)]
@@ -171,7 +127,7 @@ mod tests {
         };
         assert_eq!(users("registry.example/other/x"), "a");
         assert_eq!(users("registry.example/team/x:1"), "ba");
-        assert_eq!(users("registry.example/teammate/x"), "a");
+        assert_eq!(users("registry.example/teammate/x"), "ba", "a key is a plain prefix");
         assert_eq!(["nginx", "docker.io/nginx", "index.docker.io/library/nginx"].map(users), ["c"; 3]);
         assert_eq!(users("other.example/x"), "");
         let image = Reference::parse("nginx").unwrap();
