@@ -36,11 +36,9 @@ pub struct Provider {
     /// The API version of requests and responses.
     pub api_version: String,
     /// Command-line arguments.
-    #[serde(default)]
-    pub args: Vec<String>,
+    pub args: Option<Vec<String>>,
     /// Environment variables added to those inherited from the agent.
-    #[serde(default)]
-    pub env: Vec<Variable>,
+    pub env: Option<Vec<Variable>>,
     token_attributes: Option<serde_json::Value>,
     /// The path of the provider's binary.
     #[serde(skip)]
@@ -53,11 +51,34 @@ pub struct Variable {
     /// The variable's name.
     pub name: String,
     /// The variable's value.
+    #[serde(default)]
     pub value: String,
 }
 
-/// Reads a YAML or JSON configuration file. Provider binaries are resolved in `bin_dir`.
-pub(super) fn read(file: &Path, bin_dir: &Path) -> Result<Vec<Provider>, Error> {
+/// Reads a YAML or JSON configuration file, or all such files of a directory in lexical order. Provider
+/// binaries are resolved in `bin_dir`.
+pub(super) fn read(path: &Path, bin_dir: &Path) -> Result<Vec<Provider>, Error> {
+    if !path.is_dir() {
+        return read_file(path, bin_dir);
+    }
+    let mut files = Vec::new();
+    for entry in fs::read_dir(path)? {
+        let file = entry?.path();
+        if !file.is_dir()
+            && matches!(file.extension().and_then(|it| it.to_str()), Some("json" | "yaml" | "yml"))
+        {
+            files.push(file);
+        }
+    }
+    files.sort();
+    let mut providers = Vec::new();
+    for file in files {
+        providers.extend(read_file(&file, bin_dir).map_err(|why| Error::File(file.clone(), Box::new(why)))?);
+    }
+    if providers.is_empty() { Err(Error::NoProviders) } else { Ok(providers) }
+}
+
+fn read_file(file: &Path, bin_dir: &Path) -> Result<Vec<Provider>, Error> {
     let bytes = fs::read(file)?;
     // Parse into a `Value` first, so that the YAML parser is instantiated for only one type.
     let tree = api::yaml::document(&bytes, api::yaml::Options::default()).map_err(Box::new)?;
@@ -73,11 +94,12 @@ pub(super) fn read(file: &Path, bin_dir: &Path) -> Result<Vec<Provider>, Error> 
 }
 
 impl Provider {
-    /// Parses a response's cache duration, falling back to the provider's default.
+    /// Parses a response's cache duration, falling back to the provider's default. A negative duration, as
+    /// computed for a token that is about to expire, prevents caching.
     pub(super) fn cache_duration(&self, duration_text: Option<&str>) -> Result<Duration, Error> {
         let text = duration_text.unwrap_or(&self.default_cache_duration);
-        let duration = go_duration::parse(text).ok();
-        duration.ok_or_else(|| Error::Duration(text.to_owned()))
+        let nanos = go_duration::parse_nanos(text).ok_or_else(|| Error::Duration(text.to_owned()))?;
+        Ok(Duration::from_nanos(u64::try_from(nanos).unwrap_or(0)))
     }
 
     fn check(&self) -> Result<(), Error> {

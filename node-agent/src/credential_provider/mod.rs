@@ -5,7 +5,7 @@
 //! image ──matches a provider?──▶ response cached? ──no──▶ binary: request on stdin, response on stdout ──▶ credentials for the pull
 //! ```
 //!
-//! Credentials are never written to disk or logged.
+//! The node's own `config.json` is consulted first. Credentials are never written to disk or logged.
 
 mod config;
 pub mod keyring;
@@ -13,25 +13,25 @@ mod pattern;
 
 use std::{
     collections::BTreeMap,
-    io,
+    fs, io,
     path::PathBuf,
     process::{ExitStatus, Stdio},
     sync::Arc,
 };
 
 use client::error::chain;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     process::Command,
-    sync::Mutex,
     time::Instant,
 };
 use tracing::warn;
 
-use self::config::Provider;
-use crate::{Options, cri::v1::AuthConfig, limits};
+use self::{config::Provider, keyring::Format};
+use crate::{Options, cri::v1::AuthConfig, keyed_mutex::KeyedMutex, limits};
 
 /// Why a provider cannot be configured, or returned no credentials.
 #[derive(Debug, thiserror::Error)]
@@ -44,6 +44,10 @@ enum Error {
     Schema(#[from] serde_json::Error),
     #[error("kind must be CredentialProviderConfig")]
     Kind,
+    #[error("no provider is configured")]
+    NoProviders,
+    #[error("{0}")]
+    File(PathBuf, #[source] Box<Error>),
     #[error("provider {0}")]
     Provider(String, #[source] Box<Error>),
     #[error("{0} is not a binary in the credential provider directory")]
@@ -68,13 +72,23 @@ enum Error {
     Response(String),
 }
 
-/// A node's credential providers and their caches.
+/// The sources of the credentials that all pods of a node share.
 #[derive(Default)]
-pub struct Providers(Vec<(Provider, Mutex<Cache>)>);
+pub struct Providers {
+    /// The possible locations of the node's `config.json`. The first valid file is used.
+    docker_configs: Vec<PathBuf>,
+    plugins: Vec<(Provider, Cache)>,
+}
 
-/// One provider's cached responses and their expiry times. Keyed by image, by registry, or by the empty
-/// string for global responses.
-type Cache = BTreeMap<String, (Instant, Arc<Response>)>;
+/// One provider's cached responses.
+#[derive(Default)]
+struct Cache {
+    /// Responses and their expiry times. Keyed by image, by registry, or by the empty string for global
+    /// responses.
+    responses: Mutex<BTreeMap<String, (Instant, Arc<Response>)>>,
+    /// Lets concurrent pulls of one repository share a call, without delaying other repositories.
+    calls: KeyedMutex<String>,
+}
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -104,49 +118,50 @@ struct Credentials {
 impl Providers {
     /// Loads the providers configured in `options`.
     pub fn load(options: &Options) -> Result<Self, crate::Error> {
-        let Some(file) = &options.image_credential_provider_config else { return Ok(Self::default()) };
+        let docker_configs =
+            [options.kubelet_dir().join("config.json"), options.root_dir.join("config.json")].into();
+        let Some(path) = &options.image_credential_provider_config else {
+            return Ok(Self { docker_configs, plugins: Vec::new() });
+        };
         let bin_dir = options.image_credential_provider_bin_dir.as_ref();
         let bin_dir = bin_dir.ok_or_else(|| {
             crate::Error::Options("imageCredentialProviderConfig needs imageCredentialProviderBinDir".into())
         })?;
-        let providers = config::read(file, bin_dir)
-            .map_err(|why| crate::Error::Options(format!("{}: {}", file.display(), chain(&why))))?;
-        Ok(Self(providers.into_iter().map(|provider| (provider, Mutex::default())).collect()))
+        let providers = config::read(path, bin_dir)
+            .map_err(|why| crate::Error::Options(format!("{}: {}", path.display(), chain(&why))))?;
+        let plugins = providers.into_iter().map(|provider| (provider, Cache::default())).collect();
+        Ok(Self { docker_configs, plugins })
     }
 
-    /// Returns the credentials to try for an image, most specific first within each provider. Failing
-    /// providers are skipped, because the image may be public.
+    /// Returns the credentials to try for an image: those in the node's `config.json`, then those of the
+    /// providers, each most specific first. Failing providers are skipped, because the image may be public.
     pub async fn credentials(&self, image: &str) -> Vec<AuthConfig> {
         let repository = pattern::repository(image);
-        let is_for_it = |pattern: &String| pattern::matches(pattern, &repository);
-        let mut found = Vec::new();
-        for (provider, cache) in
-            self.0.iter().filter(|(provider, _)| provider.match_images.iter().any(is_for_it))
-        {
-            // The lock makes concurrent pulls share one provider call.
-            match cached_response(provider, &mut *cache.lock().await, &repository).await {
-                Ok(response) => {
-                    let entries =
-                        response.auth.iter().flatten().rev().filter(|(pattern, _)| is_for_it(pattern));
-                    found.extend(entries.map(|(_, Credentials { username, password })| AuthConfig {
-                        username: username.clone(),
-                        password: password.clone(),
-                        ..AuthConfig::default()
-                    }));
-                }
+        let mut provided = Vec::new();
+        for (provider, cache) in &self.plugins {
+            if !provider.match_images.iter().any(|pattern| pattern::matches(pattern, &repository)) {
+                continue;
+            }
+            match cached_response(provider, cache, &repository).await {
+                Ok(response) => provided.extend(response.auth.iter().flatten().map(|(key, entry)| {
+                    let (username, password) = (entry.username.clone(), entry.password.clone());
+                    (key.clone(), AuthConfig { username, password, ..AuthConfig::default() })
+                })),
                 Err(error) => {
                     let error = chain(&error);
                     warn!(provider = provider.name, repository, error, "a credential provider failed")
                 }
             }
         }
-        found
+        let parse = |path: &PathBuf| keyring::parse(&fs::read(path).ok()?, Format::ConfigJson);
+        let stored = self.docker_configs.iter().find_map(parse).unwrap_or_default();
+        [stored, provided].into_iter().flat_map(|entries| keyring::select(&repository, entries)).collect()
     }
 }
 
 async fn cached_response(
     provider: &Provider,
-    cache: &mut Cache,
+    cache: &Cache,
     repository: &str,
 ) -> Result<Arc<Response>, Error> {
     let key = |kind| match kind {
@@ -154,10 +169,14 @@ async fn cached_response(
         CacheKeyType::Registry => repository.split('/').next().unwrap_or(repository),
         CacheKeyType::Global => "",
     };
-    cache.retain(|_, (until, _)| *until > Instant::now());
-    let kinds = [CacheKeyType::Image, CacheKeyType::Registry, CacheKeyType::Global];
-    if let Some((_, known)) = kinds.into_iter().find_map(|kind| cache.get(key(kind))) {
-        return Ok(Arc::clone(known));
+    let _call = cache.calls.lock(repository.to_owned()).await;
+    {
+        let mut responses = cache.responses.lock();
+        responses.retain(|_, (until, _)| *until > Instant::now());
+        let kinds = [CacheKeyType::Image, CacheKeyType::Registry, CacheKeyType::Global];
+        if let Some((_, known)) = kinds.into_iter().find_map(|kind| responses.get(key(kind))) {
+            return Ok(Arc::clone(known));
+        }
     }
     let result = tokio::time::timeout(
         limits::CREDENTIAL_PROVIDER_TIMEOUT,
@@ -166,16 +185,17 @@ async fn cached_response(
     .await;
     let response = Arc::new(result.map_err(|_| Error::Timeout)??);
     let until = Instant::now().checked_add(provider.cache_duration(response.cache_duration.as_deref())?);
-    if let Some(until) = until.filter(|_| cache.len() < limits::CREDENTIALS_CACHED_MAX) {
-        cache.insert(key(response.cache_key_type).to_owned(), (until, Arc::clone(&response)));
+    let mut responses = cache.responses.lock();
+    if let Some(until) = until.filter(|_| responses.len() < limits::CREDENTIALS_CACHED_MAX) {
+        responses.insert(key(response.cache_key_type).to_owned(), (until, Arc::clone(&response)));
     }
     Ok(response)
 }
 
 async fn run_provider(provider: &Provider, repository: &str) -> Result<Response, Error> {
     let mut child = Command::new(&provider.program)
-        .args(&provider.args)
-        .envs(provider.env.iter().map(|variable| (&variable.name, &variable.value)))
+        .args(provider.args.iter().flatten())
+        .envs(provider.env.iter().flatten().map(|variable| (&variable.name, &variable.value)))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -211,8 +231,6 @@ async fn read(stream: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use serde_json::Value;
 
     use super::*;
@@ -226,11 +244,12 @@ mod tests {
             "env": [{"name": "REQUESTS", "value": dir.path().join("requests")}],
         });
         more.as_object().unwrap().iter().for_each(|(key, value)| provider[key] = value.clone());
-        let file = dir.path().join("config.json");
+        let file = dir.path().join("providers.json");
         fs::write(&file, json!({"kind": "CredentialProviderConfig", "providers": [provider]}).to_string())
             .unwrap();
         Providers::load(&Options {
-            image_credential_provider_config: Some(file),
+            root_dir: dir.path().join("agent"),
+            image_credential_provider_config: Some(dir.path().to_owned()),
             image_credential_provider_bin_dir: Some("/bin".into()),
             ..Options::default()
         })
@@ -247,9 +266,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_provider_runs_for_matching_images_unless_cached() {
-        for (kind, duration, result) in
-            [("Image", None, 3), ("Registry", None, 2), ("Global", None, 1), ("Global", Some("0s"), 4)]
-        {
+        for (kind, duration, result) in [
+            ("Image", None, 3),
+            ("Registry", None, 2),
+            ("Global", None, 1),
+            ("Global", Some("0s"), 4),
+            ("Global", Some("-1m"), 4),
+        ] {
             let dir = tempfile::tempdir().unwrap();
             let providers = load(&dir, &response(kind, duration), &json!({})).unwrap();
             for (image, expected) in [
@@ -266,6 +289,31 @@ mod tests {
             let requests = fs::read_to_string(dir.path().join("requests")).unwrap();
             assert_eq!(requests.lines().count(), result, "{kind} {duration:?}");
             assert!(requests.contains(r#""image":"a.example.com/team/app""#), "{requests}");
+        }
+    }
+
+    #[tokio::test]
+    async fn the_nodes_docker_configuration_precedes_the_providers() {
+        let dir = tempfile::tempdir().unwrap();
+        let providers = load(&dir, &response("Image", None), &json!({})).unwrap();
+        let config = json!({"auths": {"*.example.com": {"username": "node", "password": "x"}}});
+        fs::create_dir(dir.path().join("agent")).unwrap();
+        fs::write(dir.path().join("agent/config.json"), config.to_string()).unwrap();
+        let found = providers.credentials("a.example.com/team/app").await;
+        assert_eq!(found.into_iter().map(|auth| auth.username).collect::<Vec<_>>(), ["node", "team", "all"]);
+    }
+
+    #[tokio::test]
+    async fn a_hanging_call_delays_no_other_repository() {
+        let dir = tempfile::tempdir().unwrap();
+        let script = "if grep -q slow; then exec sleep 100; fi; echo \"$0\"";
+        let good = response("Image", None);
+        let providers =
+            load(&dir, &good, &json!({"args": ["-c", script, good.to_string()], "env": null})).unwrap();
+        tokio::select! {
+            biased;
+            _ = providers.credentials("a.example.com/slow") => panic!("the other repository had to wait"),
+            found = providers.credentials("a.example.com/app") => assert_eq!(found.len(), 1),
         }
     }
 
