@@ -58,6 +58,15 @@ pub struct Options {
     pub resolv_conf: PathBuf,
     /// Maximum number of pods.
     pub pods_max: u32,
+    /// Maximum number of pods per CPU, if that is lower than `pods_max`. 0 means no such limit.
+    pub pods_per_core: u32,
+    /// Whether CPU limits are enforced. Equivalent to the kubelet's `cpuCFSQuota`.
+    #[serde(rename = "cpuCFSQuota")]
+    pub cpu_cfs_quota: bool,
+    /// Maximum restart backoff of a container, if it is lower than that of [`limits::RESTART_BACKOFF`].
+    pub restart_delay_max: Option<Duration>,
+    /// Maximum number of images in the Node status.
+    pub status_images_max: usize,
     /// Listen address of the agent's HTTPS server. Port 0 selects a free port.
     pub server_addr: SocketAddr,
     /// The server's TLS files. If unset, the server is disabled, and logs and exec do not work.
@@ -155,6 +164,7 @@ pub struct MemorySwap {
 pub enum SwapBehavior {
     /// No container may use swap.
     #[default]
+    #[serde(alias = "")]
     NoSwap,
     /// Containers in Burstable pods may use swap in proportion to their memory requests.
     LimitedSwap,
@@ -191,6 +201,10 @@ impl Default for Options {
             cluster_domain: "cluster.local".into(),
             resolv_conf: PathBuf::from("/etc/resolv.conf"),
             pods_max: limits::PODS_MAX,
+            pods_per_core: 0,
+            cpu_cfs_quota: true,
+            restart_delay_max: None,
+            status_images_max: limits::NODE_IMAGES_MAX,
             server_addr: SocketAddr::from((Ipv4Addr::UNSPECIFIED, api::listeners::AGENT.port)),
             server_tls: None,
             cgroup_root: String::new(),
@@ -286,6 +300,14 @@ impl Options {
             cpus => cpus * 1_000,
         };
         facts.cpus.saturating_mul(1_000).saturating_sub(reserved)
+    }
+
+    /// Returns the number of pods that fit on the node.
+    pub fn pod_capacity(&self, facts: &Facts) -> u32 {
+        match u32::try_from(facts.cpus).unwrap_or(u32::MAX).saturating_mul(self.pods_per_core) {
+            0 => self.pods_max,
+            by_cpus => by_cpus.min(self.pods_max),
+        }
     }
 
     /// The memory limit of all pods together, in bytes.
@@ -397,6 +419,13 @@ mod tests {
         let options = Options { kube_reserved: cpu("50m"), ..Options::default() };
         assert_eq!(millis(&options), 150);
         assert_eq!(millis(&Options { system_reserved: cpu("1"), ..options }), 1050);
+    }
+
+    #[test]
+    fn the_lower_pod_limit_applies() {
+        let facts = Facts { cpus: 4, ..Facts::default() };
+        let capacity = |pods_per_core| Options { pods_per_core, ..Options::default() }.pod_capacity(&facts);
+        assert_eq!([0, 10, 50].map(capacity), [110, 40, 110]);
     }
 
     #[test]

@@ -163,7 +163,7 @@ impl Shared {
         Amount {
             cpu_millis: number(options.pods_cpu_millis(facts)),
             memory_bytes: number(options.allocatable_memory_bytes(facts)),
-            pods: i64::from(options.pods_max),
+            pods: i64::from(options.pod_capacity(facts)),
         }
     }
 

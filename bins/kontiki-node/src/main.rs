@@ -33,7 +33,7 @@ fn main() -> ExitCode {
 fn run(command: &Command) -> anyhow::Result<()> {
     program::start_log();
     program::raise_agent_file_limit();
-    let options: Options = program::read_config(&command.config)?;
+    let options = Options::from_settings(program::read_config(&command.config)?)?;
     anyhow::ensure!(options.network_namespace.is_none(), "start kontiki-node inside the network namespace");
     program::block_on(async move {
         let stop = program::shutdown_token()?;

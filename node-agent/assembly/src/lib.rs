@@ -8,6 +8,7 @@ mod data_format;
 mod dns_process;
 mod ingress_proxy;
 mod join;
+mod kubelet;
 #[cfg(feature = "pod-logs")]
 mod log_pipeline;
 mod metrics;
@@ -23,6 +24,7 @@ mod volumes;
 pub use agent::{Agent, Error, MOUNT_DIRS, clean_up};
 pub use data_format::check_data_format;
 pub use join::{join, last_options, leave, prepare};
+pub use kubelet::CrashLoopBackOff;
 pub use network::pod::Encapsulation;
 pub use node_agent::{MemorySwap, SwapBehavior, cpu::Policy as CpuManagerPolicy};
 pub use options::Options;

@@ -4,10 +4,10 @@ use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use client::grpc::ClientTls;
+use k8s_openapi::api::core::v1::Taint;
 use network::{
     Cidrs, Family, firewall,
     pod::Encapsulation,
@@ -20,7 +20,7 @@ use operations::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, registration, resolver::resolv_conf};
+use crate::{Error, kubelet::CrashLoopBackOff, registration, resolver::resolv_conf};
 
 /// Options of an [`Agent`](crate::Agent).
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -88,8 +88,16 @@ pub struct Options {
     /// Encryption of pod traffic between nodes. Defaults to the cluster's setting when the node joined.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_encryption: Option<PodEncryption>,
-    /// DNS suffix of the cluster.
+    /// DNS suffix of the cluster. A joined node uses the cluster's. Also accepted as `domain`.
+    #[serde(rename = "clusterDomain", alias = "domain")]
     pub domain: String,
+    /// Name servers of pods that use cluster DNS, such as a node-local cache. Default: the tenth address of the
+    /// Service CIDR.
+    #[serde(rename = "clusterDNS", skip_serializing_if = "Vec::is_empty")]
+    pub cluster_dns: Vec<IpAddr>,
+    /// Resolver configuration that pods and cluster DNS use instead of the host's. If empty, pods inherit nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resolv_conf: Option<PathBuf>,
     /// With `external`, a cloud-controller-manager initializes the node and sets its addresses.
     pub cloud_provider: Option<CloudProvider>,
     /// Provider ID of this machine, if the cloud-controller-manager cannot determine it.
@@ -101,6 +109,9 @@ pub struct Options {
     /// Node taints as `KEY[=VALUE]:EFFECT`, applied at first registration.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub node_taints: Vec<String>,
+    /// Further taints for the first registration, as objects with `key`, `value` and `effect`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub register_with_taints: Vec<Taint>,
     /// Built-in components to disable: `ingress`, `servicelb`, `local-storage`, `dns`, `pod-network`,
     /// `service-proxy`, `network-policy`, `history`, `monitoring`, `console`, `retained-logs`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -118,8 +129,30 @@ pub struct Options {
     /// Maximum number of processes and threads in one pod; -1 for no limit. 16,384 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_pids_limit: Option<i64>,
-    /// Maximum number of pods on the node.
+    /// Maximum number of pods on the node. Also accepted as `podsMax`.
+    #[serde(rename = "maxPods", alias = "podsMax")]
     pub pods_max: u32,
+    /// Maximum number of pods per CPU, up to `maxPods`. Default: no such limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pods_per_core: Option<u32>,
+    /// Whether the CPU limits of new containers are enforced. Default: true.
+    #[serde(rename = "cpuCFSQuota", skip_serializing_if = "Option::is_none")]
+    pub cpu_cfs_quota: Option<bool>,
+    /// `maxContainerRestartPeriod` limits the restart backoff of containers, from 1s to the default of 5m.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub crash_loop_back_off: Option<CrashLoopBackOff>,
+    /// How often the Node status is computed. Default: 10s.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_status_update_frequency: Option<String>,
+    /// How often an unchanged Node status is written. Default: `nodeStatusUpdateFrequency` if set, otherwise 5m.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_status_report_frequency: Option<String>,
+    /// Maximum number of images in the Node status; -1 for no limit. Default: 50.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_status_max_images: Option<i32>,
+    /// Duration of the node's Lease, which is renewed four times as often. Default: 40.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node_lease_duration_seconds: Option<u32>,
     /// Disk space for compressed retained logs (rotated files, terminated containers, deleted pods); 0
     /// disables retention. Default: 1Gi.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -151,6 +184,9 @@ pub struct Options {
     pub static_pod_path: Option<PathBuf>,
     /// Hard eviction thresholds for memory, disk and PIDs, such as `memory.available: 100Mi`.
     pub eviction_hard: BTreeMap<String, String>,
+    /// Whether the signals that `evictionHard` omits keep their default thresholds. Default: false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub merge_default_eviction_settings: Option<bool>,
     /// Soft eviction thresholds: pods are evicted only after a grace period.
     pub eviction_soft: BTreeMap<String, String>,
     /// The grace period of each soft threshold, such as `memory.available: 1m30s`.
@@ -186,9 +222,16 @@ pub struct Options {
     pub image_credential_provider_config: Option<PathBuf>,
     /// Directory of the credential providers' binaries.
     pub image_credential_provider_bin_dir: Option<PathBuf>,
-    /// Seconds for graceful node shutdown; 0 disables it.
+    /// Time for graceful node shutdown; `0s` disables it. Default: 40s.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shutdown_grace_period: Option<String>,
+    /// The end of the shutdown grace period that is reserved for critical pods. Default: none if
+    /// `shutdownGracePeriod` is set, otherwise 10s.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shutdown_grace_period_critical_pods: Option<String>,
+    /// The earlier form of `shutdownGracePeriod`, which overrides it.
     pub shutdown_grace_period_seconds: u64,
-    /// Seconds at the end of the shutdown grace period that are reserved for critical pods.
+    /// The earlier form of `shutdownGracePeriodCriticalPods`. Either of the newer settings overrides it.
     pub shutdown_grace_period_critical_pods_seconds: u64,
 }
 
@@ -223,16 +266,26 @@ impl Default for Options {
             encapsulation: Encapsulation::default(),
             pod_encryption: None,
             domain: DEFAULT_DOMAIN.to_owned(),
+            cluster_dns: Vec::new(),
+            resolv_conf: None,
             cloud_provider: None,
             provider_id: None,
             node_labels: BTreeMap::new(),
             node_taints: Vec::new(),
+            register_with_taints: Vec::new(),
             disable: Vec::new(),
             http_proxy: None,
             https_proxy: None,
             no_proxy: Vec::new(),
             pod_pids_limit: None,
             pods_max: 110,
+            pods_per_core: None,
+            cpu_cfs_quota: None,
+            crash_loop_back_off: None,
+            node_status_update_frequency: None,
+            node_status_report_frequency: None,
+            node_status_max_images: None,
+            node_lease_duration_seconds: None,
             retained_logs_size: None,
             retained_logs_age: None,
             logs_otlp_url: None,
@@ -244,6 +297,7 @@ impl Default for Options {
             allowed_unsafe_sysctls: Vec::new(),
             static_pod_path: None,
             eviction_hard: node_agent::Options::default().eviction_hard,
+            merge_default_eviction_settings: None,
             eviction_soft: BTreeMap::new(),
             eviction_soft_grace_period: BTreeMap::new(),
             eviction_max_pod_grace_period: 0,
@@ -258,6 +312,8 @@ impl Default for Options {
             memory_swap: node_agent::MemorySwap::default(),
             image_credential_provider_config: None,
             image_credential_provider_bin_dir: None,
+            shutdown_grace_period: None,
+            shutdown_grace_period_critical_pods: None,
             shutdown_grace_period_seconds: 40,
             shutdown_grace_period_critical_pods_seconds: 10,
         }
@@ -302,13 +358,7 @@ impl Options {
                 "WireGuard needs the built-in container runtime; with another one, use the encryption of its CNI plugin",
             );
         }
-        if self
-            .eviction_pressure_transition_period
-            .as_deref()
-            .is_some_and(|text| go_duration::parse(text).is_err())
-        {
-            return refuse("evictionPressureTransitionPeriod must be a duration, such as 5m");
-        }
+        self.kubelet_settings()?;
         if self.ingress_memory_limit_mib < 32 {
             return refuse("ingressMemoryLimitMiB must be 32 or more");
         }
@@ -320,9 +370,6 @@ impl Options {
         }
         for (key, value) in &self.node_labels {
             registration::check_label(key, value)?;
-        }
-        for taint in &self.node_taints {
-            registration::taint(taint)?;
         }
         for url in [&self.http_proxy, &self.https_proxy] {
             http_proxy::check(url.as_deref()).map_err(Error::options)?;
@@ -444,17 +491,11 @@ impl Options {
             // namespace shares the host with other nodes.
             host_root: self.network_namespace.is_none().then(|| "/".into()),
             runtime_endpoint: socket,
-            cluster_dns: vec![ranges::dns_address(self.service_cidr)],
             cluster_domain: self.domain.clone(),
-            resolv_conf: resolv_conf(),
+            resolv_conf: self.resolv_conf.clone().unwrap_or_else(resolv_conf),
             external_cloud_provider: self.cloud_provider.is_some(),
             provider_id: self.provider_id.clone(),
             labels: self.node_labels.clone(),
-            register_with_taints: self
-                .node_taints
-                .iter()
-                .filter_map(|text| registration::taint(text).ok())
-                .collect(),
             pod_pids_limit: self.pod_pids_limit,
             kube_reserved: self.kube_reserved.clone(),
             pods_max: self.pods_max,
@@ -468,18 +509,10 @@ impl Options {
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
             static_pod_path: self.static_pod_path.clone(),
             validate_static_pod: Some(registry::validate_static_pod),
-            eviction_hard: self.eviction_hard.clone(),
             eviction_soft: self.eviction_soft.clone(),
             eviction_soft_grace_period: self.eviction_soft_grace_period.clone(),
             eviction_max_pod_grace_period: self.eviction_max_pod_grace_period,
             eviction_minimum_reclaim: self.eviction_minimum_reclaim.clone(),
-            // Zero selects the default, as in the kubelet.
-            eviction_pressure_transition_period: self
-                .eviction_pressure_transition_period
-                .as_deref()
-                .and_then(|text| go_duration::parse(text).ok())
-                .filter(|period| !period.is_zero())
-                .unwrap_or(node_agent::limits::PRESSURE_TRANSITION),
             cpu_manager_policy: self.cpu_manager_policy,
             reserved_system_cpus: self.reserved_system_cpus.clone(),
             system_reserved: self.system_reserved.clone(),
@@ -488,12 +521,9 @@ impl Options {
             memory_swap: self.memory_swap,
             image_credential_provider_config: self.image_credential_provider_config.clone(),
             image_credential_provider_bin_dir: self.image_credential_provider_bin_dir.clone(),
-            shutdown_grace_period: Duration::from_secs(self.shutdown_grace_period_seconds),
-            shutdown_grace_period_critical_pods: Duration::from_secs(
-                self.shutdown_grace_period_critical_pods_seconds,
-            ),
             cgroup_root: format!("/kontiki-{}/pods", self.instance()),
-            ..node_agent::Options::default()
+            // `validate` reports the error. Cleaning up must work with invalid settings too.
+            ..self.kubelet_settings().unwrap_or_default()
         }
     }
 }

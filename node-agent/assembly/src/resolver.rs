@@ -38,7 +38,12 @@ pub(crate) fn dns_options(options: &Options, address: IpAddr) -> dns::Options {
         // addresses in this network namespace, so cluster DNS must.
         listen.extend(stubs().into_iter().map(|stub| SocketAddr::new(stub, 53)));
     }
-    dns::Options { listen, domain: options.domain.clone(), resolv_conf: resolv_conf() }
+    let configured = options.resolv_conf.clone().filter(|path| !path.as_os_str().is_empty());
+    dns::Options {
+        listen,
+        domain: options.domain.clone(),
+        resolv_conf: configured.unwrap_or_else(resolv_conf),
+    }
 }
 
 #[cfg(test)]

@@ -149,7 +149,7 @@ pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
         }),
         declared_features: Some(DECLARED_FEATURES.map(str::to_owned).into()),
         node_info: Some(node_info(options, inputs)),
-        images: Some(images(&inputs.images)),
+        images: Some(images(&inputs.images, options.status_images_max)),
         volumes_in_use: inputs.volumes_in_use.clone().or_else(|| last.volumes_in_use.clone()),
         ..NodeStatus::default()
     }
@@ -212,7 +212,7 @@ fn capacity(options: &Options, facts: &Facts) -> BTreeMap<String, Quantity> {
         ("cpu", facts.cpus.to_string()),
         ("memory", kib(facts.memory_bytes)),
         ("ephemeral-storage", kib(facts.disk_bytes)),
-        ("pods", options.pods_max.to_string()),
+        ("pods", options.pod_capacity(facts).to_string()),
     ]
     .into_iter()
     .map(|(name, value)| (name.to_owned(), Quantity(value)))
@@ -245,7 +245,7 @@ fn node_info(options: &Options, inputs: &Inputs) -> NodeSystemInfo {
     }
 }
 
-fn images(images: &[v1::Image]) -> Vec<ContainerImage> {
+fn images(images: &[v1::Image], count_max: usize) -> Vec<ContainerImage> {
     let mut sorted: Vec<&v1::Image> = images.iter().collect();
     sorted.sort_by(|a, b| b.size.cmp(&a.size).then_with(|| a.id.cmp(&b.id)));
     let row = |image: &v1::Image| ContainerImage {
@@ -260,7 +260,7 @@ fn images(images: &[v1::Image]) -> Vec<ContainerImage> {
         ),
         size_bytes: i64::try_from(image.size).ok(),
     };
-    sorted.into_iter().take(limits::NODE_IMAGES_MAX).map(row).collect()
+    sorted.into_iter().take(count_max).map(row).collect()
 }
 
 struct Verdict {

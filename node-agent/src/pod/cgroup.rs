@@ -21,7 +21,7 @@ pub fn of_container(shared: &Shared, pod: &Pod, container: &Container) -> LinuxC
     let (uid, facts) = (spec::uid(pod), &shared.facts);
     let mut limits = resources::of_container(pod, container, facts.memory_bytes);
     limits.cpuset_cpus = shared.cpus.of_container(uid, &container.name);
-    if shared.cpus.exclusive(uid, &container.name).is_some() {
+    if !shared.options.cpu_cfs_quota || shared.cpus.exclusive(uid, &container.name).is_some() {
         limits.cpu_quota = UNLIMITED;
     }
     limits.hugepage_limits = huge_pages(facts, |name| resources::limit(pod, container, name));
@@ -44,7 +44,7 @@ pub fn of_pod(shared: &Shared, pod: &Pod) -> LinuxContainerResources {
             .unified
             .insert("pids.max".into(), if limit > 0 { limit.to_string() } else { "max".to_owned() });
     }
-    if shared.cpus.holds(spec::uid(pod)) {
+    if !shared.options.cpu_cfs_quota || shared.cpus.holds(spec::uid(pod)) {
         limits.cpu_quota = UNLIMITED;
     }
     limits.hugepage_limits = huge_pages(&shared.facts, |name| Some(resources::pod_request(pod, name)));

@@ -162,7 +162,8 @@ impl Agent {
 
     fn options(self) -> anyhow::Result<Options> {
         let mut options: Options = match &self.config {
-            Some(path) => program::read_config(path)?,
+            Some(path) => Options::from_settings(program::read_config(path)?)
+                .with_context(|| format!("{} is not a valid configuration", path.display()))?,
             None => Options::default(),
         };
         options.join_address = self.join.address();

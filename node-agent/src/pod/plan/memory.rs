@@ -125,6 +125,8 @@ pub struct Memory {
     pub volumes: Volumes,
     /// Start histories, by container name.
     pub starts: BTreeMap<String, Starts>,
+    /// The node's limit on restart backoffs, if it has one.
+    pub restart_delay_max: Option<std::time::Duration>,
     /// The grace periods in seconds of the containers that the agent has stopped or is stopping, by ID.
     pub kills: BTreeMap<String, i64>,
     /// IDs of containers that were stopped in order to be restarted.

@@ -286,7 +286,7 @@ fn plan_start(
     // An exit time in the future means that the clock was set back. The elapsed time is unknown, so skip the
     // backoff.
     if let Some(at) = ended.filter(|at| *at <= after(now, limits::CLOCK_STEP_IGNORED))
-        && let Some(delay) = starts.and_then(|starts| starts.restarts.delay(container, at))
+        && let Some(delay) = restart_delay(context, container, at)
         && after(at, delay) > now
     {
         let (shown, pod) = (go_duration::format(delay), spec::full_name(pod));
@@ -315,6 +315,16 @@ fn plan_start(
     plan.act(context, Action::Start { name, sandbox_id, restarts, round, after: ended });
 }
 
+/// Returns the backoff that follows an exit at `ended`, within the node's limit.
+fn restart_delay(
+    Context { memory, .. }: Context<'_>,
+    container: &ContainerSpec,
+    ended: Timestamp,
+) -> Option<std::time::Duration> {
+    let delay = memory.starts.get(&container.name)?.restarts.delay(container, ended)?;
+    Some(memory.restart_delay_max.map_or(delay, |max| delay.min(max)))
+}
+
 /// Returns the time from which the restart backoff counts. If the agent stopped the container, that is the exit
 /// of the instance before, unless the stop came before the end of that backoff.
 fn backoff_start(
@@ -329,7 +339,7 @@ fn backoff_start(
         return Some(ended);
     }
     let earlier = observed.previous(&seen.name)?.ended_at()?;
-    let delay = memory.starts.get(&seen.name).and_then(|starts| starts.restarts.delay(container, earlier));
+    let delay = restart_delay(context, container, earlier);
     Some(if delay.is_some_and(|delay| after(earlier, delay) > ended) { ended } else { earlier })
 }
 

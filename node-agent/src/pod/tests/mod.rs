@@ -104,6 +104,10 @@ impl Node {
     }
 
     fn start_agent(&mut self) -> Arc<Shared> {
+        self.start_agent_with(Options::default())
+    }
+
+    fn start_agent_with(&mut self, options: Options) -> Arc<Shared> {
         let shutdown = CancellationToken::new();
         let objects: Arc<fake::Objects> = Arc::new(self.objects.clone());
         let informers = Informers::new(objects.clone(), shutdown.clone());
@@ -114,7 +118,7 @@ impl Node {
             node_name: "n1".into(),
             root_dir: self.dir.path().to_owned(),
             resolv_conf: self.dir.path().join("resolv.conf"),
-            ..Options::default()
+            ..options
         };
         let mut shared = Shared {
             devices: device::Plugins::load(&options).0,

@@ -261,3 +261,20 @@ async fn a_container_is_annotated_with_its_ports() {
     let annotations = node.runtime.config("web").unwrap().annotations;
     assert!(annotations[crate::cri::labels::PORTS].contains(r#""containerPort":80"#));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_node_can_disable_cpu_quotas_and_shorten_the_restart_backoff() {
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    let restart_delay_max = Some(std::time::Duration::from_secs(2));
+    node.start_agent_with(crate::Options { cpu_cfs_quota: false, restart_delay_max, ..Default::default() });
+    let resources = json!({"limits": {"cpu": "500m"}});
+    node.create(json!({"containers": [{"name": "web", "image": "web:1", "resources": resources}]})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    assert_eq!(node.runtime.config("web").unwrap().linux.unwrap().resources.unwrap().cpu_quota, -1);
+    for starts in 2..5 {
+        node.runtime.exit("web", 1);
+        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+        assert_eq!(node.count("start_container web"), starts);
+    }
+}

@@ -111,7 +111,7 @@ impl Worker {
             wanted: Arc::clone(&pod),
             record: Record::default(),
             last: spec::status(&pod).clone(),
-            memory: Memory::default(),
+            memory: Memory { restart_delay_max: shared.options.restart_delay_max, ..Memory::default() },
             signals: Signals {
                 input,
                 wake,

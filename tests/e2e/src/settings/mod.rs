@@ -40,7 +40,7 @@ fn every_command_flag_and_setting_has_a_case() -> anyhow::Result<()> {
         ("kontiki version", "kontiki gone", "kontiki gone: not defined"),
         ("--max-pods 50", "--max-pods 110", "kontiki agent --max-pods: no case"),
         (r#""logSizeMbMax": 1,"#, r#""logSizeMbMax": 100,"#, "server.audit.logSizeMbMax: no case"),
-        ("podsMax", "gone", "agent.gone: not defined"),
+        ("maxPods", "gone", "agent.gone: not defined"),
         ("has_dns()", "", "disable dns: no case"),
     ] {
         let found = faults(&definitions, &scripts.replace(old, new), &elsewhere)?;
