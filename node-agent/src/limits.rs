@@ -130,8 +130,12 @@ pub const TERMINATION_LOG_LINES_MAX: usize = 80;
 
 /// Maximum bytes read from a probe's or hook's HTTP response, as upstream.
 pub const HTTP_BODY_BYTES_MAX: usize = 10 << 10;
-/// Maximum redirects that an HTTP probe follows, as upstream.
+/// The number of consecutive redirects at which an HTTP probe fails, as upstream.
 pub const HTTP_REDIRECTS_MAX: usize = 10;
+/// How many times in a row a probe is attempted if it cannot be run, as upstream.
+pub const PROBE_ATTEMPTS: u32 = 3;
+/// The delay before a gRPC probe connects again within its timeout. Equals gRPC's first backoff.
+pub const PROBE_RECONNECT: Duration = Duration::from_secs(1);
 /// Maximum concurrent liveness, readiness and startup probes per node.
 pub const PROBES_AT_ONCE_MAX: usize = 64;
 /// When a failing startup or readiness probe is repeated during its first period. A kubelet repeats a

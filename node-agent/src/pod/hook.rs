@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 
+use super::events::Events;
 use crate::{
     cri,
-    probe::http::{self, Get},
+    probe::http::{self, Get, Purpose},
 };
 
 /// Why a hook failed. The message includes the cause. It must not be recorded in an event, because a hook's
@@ -34,6 +35,8 @@ pub struct Target<'a> {
     pub container_id: &'a str,
     /// The pod's IP address, for HTTP hooks.
     pub pod_ip: &'a str,
+    /// The pod's event recorder. An orphan has none.
+    pub events: Option<&'a Events>,
 }
 
 /// Runs a hook to completion. Cancel-safe: dropping the future aborts the hook, as far as the container
@@ -49,7 +52,16 @@ pub async fn run(target: &Target<'_>, hook: &LifecycleHandler) -> Result<(), Err
         };
     }
     if let Some(action) = &hook.http_get {
-        return Ok(request(Get::of(action, target.container, target.pod_ip)?).await?);
+        let get = Get::of(action, target.container, target.pod_ip)?;
+        let host = http::authority(&get.host, get.port);
+        let has_fallen_back = request(get).await?;
+        if let Some(events) = target.events.filter(|_| has_fallen_back) {
+            let text = format!(
+                "request to HTTPS lifecycle hook {host} got HTTP response, retry with HTTP succeeded"
+            );
+            events.warning("LifecycleHTTPFallback", text);
+        }
+        return Ok(());
     }
     if let Some(action) = &hook.sleep {
         tokio::time::sleep(Duration::from_secs(u64::try_from(action.seconds).unwrap_or(0))).await;
@@ -59,15 +71,18 @@ pub async fn run(target: &Target<'_>, hook: &LifecycleHandler) -> Result<(), Err
 }
 
 /// As upstream, any HTTP response counts as success, however long it takes. If the server does not speak TLS,
-/// an HTTPS request is repeated over HTTP, without its credentials.
-async fn request(mut get: Get) -> Result<(), http::Error> {
+/// an HTTPS request is repeated over HTTP, without its credentials. Returns whether that happened.
+async fn request(mut get: Get) -> Result<bool, http::Error> {
+    let mut has_fallen_back = false;
     loop {
-        match get.send("kube-lifecycle/1.37", Duration::MAX).await {
+        match get.send(Purpose::Hook, Duration::MAX).await {
             Err(why) if get.scheme == "https" && why.is_plaintext_response() => {
+                has_fallen_back = true;
                 get.scheme = "http".to_owned();
                 get.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("authorization"));
             }
-            outcome => return outcome.map(drop),
+            Ok(_) | Err(http::Error::Body(..)) => return Ok(has_fallen_back),
+            Err(why) => return Err(why),
         }
     }
 }
@@ -102,7 +117,7 @@ mod tests {
             }
             String::from_utf8(received).unwrap()
         });
-        request(get).await.unwrap();
+        assert!(request(get).await.unwrap());
         let head = server.await.unwrap();
         assert!(
             head.starts_with("GET /drain") && head.contains("kept") && !head.contains("secret"),

@@ -63,6 +63,7 @@ impl Kill {
             container,
             container_id: &self.id,
             pod_ip: &self.pod_ip,
+            events: Some(events),
         };
         let (outcome, left_s) = within(grace_s, self.shared.host.hook(&target, hook)).await;
         let failure = match outcome {

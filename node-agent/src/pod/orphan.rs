@@ -72,6 +72,7 @@ async fn pre_stop(shared: &Shared, listed: &v1::Container) -> Option<()> {
         container: &container,
         container_id: &listed.id,
         pod_ip: &pod_ip,
+        events: None,
     };
     shared.host.hook(&target, &handler).await.ok()
 }

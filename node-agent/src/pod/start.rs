@@ -204,7 +204,13 @@ impl Start {
             return Ok(());
         };
         let pod_ip = self.pod_ips.first().map_or("", String::as_str);
-        let target = hook::Target { runtime: &*self.shared.runtime, container, container_id: id, pod_ip };
+        let target = hook::Target {
+            runtime: &*self.shared.runtime,
+            container,
+            container_id: id,
+            pod_ip,
+            events: Some(events),
+        };
         let done = self.cancel.run_until_cancelled(self.shared.host.hook(&target, hook)).await;
         match done {
             None => Err(cancelled()),

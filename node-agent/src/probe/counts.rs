@@ -55,7 +55,8 @@ impl PodCounts {
         let result = match result {
             ProbeResult::Success | ProbeResult::Warning(_) => "successful",
             ProbeResult::Failure(_) => "failed",
-            ProbeResult::Error(_) => "unknown",
+            // The result is discarded.
+            ProbeResult::Error(_) => return,
         };
         *self.0.lock().entry((container.to_owned(), kind, result)).or_default() += 1;
     }

@@ -5,13 +5,17 @@ use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{Request, Uri, header};
-use http_client::{Stream, tls::Trust};
+use http_body_util::LengthLimitError;
+use http_client::{Head, Stream, tls::Trust};
 use k8s_openapi::{
     api::core::v1::{Container, HTTPGetAction},
     apimachinery::pkg::util::intstr::IntOrString,
 };
 use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
+use tokio::{
+    net::TcpStream,
+    time::{Instant, timeout},
+};
 use tower::BoxError;
 
 use crate::limits;
@@ -30,6 +34,8 @@ pub enum Error {
     Timeout(String),
     #[error("Get {:?}: stopped after {} redirects", .0, limits::HTTP_REDIRECTS_MAX)]
     Redirects(String),
+    #[error("Get {0:?}: reading the response body: {1}")]
+    Body(String, BoxError),
 }
 
 impl Error {
@@ -41,6 +47,25 @@ impl Error {
             inner.and_then(|inner| inner.downcast_ref::<rustls::Error>()),
             Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType))
         )
+    }
+}
+
+/// What a request is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// A probe, which offers HTTP/2 over TLS.
+    Probe,
+    /// A lifecycle hook, which always uses HTTP/1.1.
+    Hook,
+}
+
+impl Purpose {
+    /// Returns the default `User-Agent`.
+    pub fn user_agent(self) -> &'static str {
+        match self {
+            Self::Probe => "kube-probe/1.37",
+            Self::Hook => "kube-lifecycle/1.37",
+        }
     }
 }
 
@@ -91,32 +116,42 @@ impl Get {
     }
 
     /// Sends the request, following redirects on the same host.
-    pub async fn send(&self, agent: &str, limit: Duration) -> Result<HttpResponse, Error> {
-        tokio::time::timeout(limit, self.follow(agent)).await.map_err(|_| Error::Timeout(self.url()))?
+    pub async fn send(&self, purpose: Purpose, limit: Duration) -> Result<HttpResponse, Error> {
+        let begun = Instant::now();
+        let head = timeout(limit, self.follow(purpose)).await.map_err(|_| Error::Timeout(self.url()))??;
+        let code = head.status().as_u16();
+        let body = match timeout(limit.saturating_sub(begun.elapsed()), head.into_body()).await {
+            Ok(Ok(body)) => String::from_utf8_lossy(&body).into_owned(),
+            Ok(Err(why)) if why.is::<LengthLimitError>() => String::new(),
+            Ok(Err(why)) => return Err(Error::Body(self.url(), why)),
+            Err(late) => return Err(Error::Body(self.url(), Box::new(late))),
+        };
+        Ok(HttpResponse { code, body })
     }
 
-    async fn follow(&self, agent: &str) -> Result<HttpResponse, Error> {
+    async fn follow(&self, purpose: Purpose) -> Result<Head, Error> {
         let mut get = self.clone();
-        for _ in 0..=limits::HTTP_REDIRECTS_MAX {
-            let (response, location) = send_once(&get, agent).await?;
-            let next =
-                location.filter(|_| (300..400).contains(&response.code)).and_then(|l| redirected(&get, &l));
-            match next {
+        for _ in 0..limits::HTTP_REDIRECTS_MAX {
+            let head = send_once(&get, purpose).await?;
+            let is_redirect = matches!(head.status().as_u16(), 301..=303 | 307 | 308);
+            let location = head.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
+            match location.filter(|_| is_redirect).and_then(|location| redirected(&get, location)) {
                 Some(next) => get = next,
-                None => return Ok(response),
+                None => return Ok(head),
             }
         }
         Err(Error::Redirects(self.url()))
     }
 }
 
-/// Removes the scheme and authority from a path that is a whole URL, because the kubelet ignores them.
+/// Removes any scheme and authority from a path, because the kubelet parses it as a URL and ignores them.
 fn without_origin(path: &str) -> &str {
     let is_scheme = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphabetic());
-    match path.split_once("://") {
-        Some((scheme, rest)) if is_scheme(scheme) => &rest[rest.find(['/', '?']).unwrap_or(rest.len())..],
-        _ => path,
-    }
+    let rest = match path.split_once("://") {
+        Some((scheme, rest)) if is_scheme(scheme) => Some(rest),
+        _ => path.strip_prefix("//").filter(|rest| !rest.starts_with('/')),
+    };
+    rest.map_or(path, |rest| &rest[rest.find(['/', '?']).unwrap_or(rest.len())..])
 }
 
 /// Resolves a port number or a named container port.
@@ -154,7 +189,10 @@ fn redirected(get: &Get, location: &str) -> Option<Get> {
         (None, true) if scheme == "https" => 443,
         (None, true) => 80,
     };
-    Some(Get { scheme, port, path, ..get.clone() })
+    let mut next = Get { scheme, port, path, ..get.clone() };
+    // A custom `Host` applies only as long as the redirects are relative.
+    next.headers.retain(|(name, _)| uri.host().is_none() || !name.eq_ignore_ascii_case("host"));
+    Some(next)
 }
 
 /// Resolves a `Location` to a URL or an absolute path (RFC 3986, section 5.2).
@@ -185,49 +223,70 @@ fn resolve(get: &Get, location: &str) -> String {
     format!("/{}{query}", segments.join("/"))
 }
 
-/// Percent-encodes the characters that the kubelet accepts in a URL, but [`Uri`] does not.
+/// Percent-encodes the characters that the kubelet encodes in a path, and those that [`Uri`] rejects.
 fn escape(url: &str) -> String {
-    let escape_one = |url: String, byte: &u8| url.replace(char::from(*byte), &format!("%{byte:02X}"));
-    b" \"<>`".iter().fold(url.to_owned(), escape_one)
+    let (bytes, mut escaped) = (url.as_bytes(), String::new());
+    let path_end = url.find('?').unwrap_or(url.len());
+    for (at, byte) in bytes.iter().enumerate() {
+        let begins_escape =
+            bytes.get(at + 1..at + 3).is_some_and(|hex| hex.iter().all(u8::is_ascii_hexdigit));
+        let is_invalid_in_path = b"{}|^\\".contains(byte) || (*byte == b'%' && !begins_escape);
+        if !byte.is_ascii_graphic() || b"\"<>`".contains(byte) || (at < path_end && is_invalid_in_path) {
+            escaped += &format!("%{byte:02X}");
+        } else {
+            escaped.push(char::from(*byte));
+        }
+    }
+    escaped
 }
 
-async fn send_once(get: &Get, agent: &str) -> Result<(HttpResponse, Option<String>), Error> {
+async fn send_once(get: &Get, purpose: Purpose) -> Result<Head, Error> {
     let failed = |e| Error::Request(get.url(), e);
     let address = authority(&get.host, get.port);
     let stream = TcpStream::connect(&address).await.map_err(|e| Error::Dial(get.url(), address, e))?;
+    let mut is_http2 = false;
     let stream: Box<dyn Stream> = if get.scheme == "https" {
         let name = ServerName::try_from(get.host.clone()).map_err(|e| failed(e.into()))?;
-        let connector = tokio_rustls::TlsConnector::from(Arc::new(Trust::insecure_unparsed().anonymous()));
-        Box::new(connector.connect(name, stream).await.map_err(|e| failed(e.into()))?)
+        let mut config = Trust::insecure_unparsed().anonymous();
+        if purpose == Purpose::Probe {
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        }
+        let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
+        let stream = connector.connect(name, stream).await.map_err(|e| failed(e.into()))?;
+        is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
+        Box::new(stream)
     } else {
         Box::new(stream)
     };
-    let request = request(get, agent).map_err(|e| failed(e.into()))?;
-    let response = http_client::exchange(stream, request, limits::HTTP_BODY_BYTES_MAX)
-        .await
-        .map_err(|e| failed(e.into()))?;
-    let location =
-        response.headers.get(header::LOCATION).and_then(|v| v.to_str().ok()).map(ToOwned::to_owned);
-    // An oversized or truncated body does not affect the result.
-    let body = String::from_utf8_lossy(&response.body.unwrap_or_default()).into_owned();
-    Ok((HttpResponse { code: response.status.as_u16(), body }, location))
+    let request = request(get, purpose, is_http2).map_err(|e| failed(e.into()))?;
+    let head = if is_http2 {
+        http_client::begin_http2_exchange(stream, request, limits::HTTP_BODY_BYTES_MAX)
+    } else {
+        http_client::begin_exchange(stream, request, limits::HTTP_BODY_BYTES_MAX)
+    };
+    head.await.map_err(|e| failed(e.into()))
 }
 
-fn request(get: &Get, agent: &str) -> http::Result<Request<Bytes>> {
-    let mut request = Request::get(escape(&get.path));
-    let named = |name: &str| get.headers.iter().any(|(n, _)| n.eq_ignore_ascii_case(name));
-    if !named("host") {
-        request = request.header(header::HOST, authority(&get.host, get.port));
+fn request(get: &Get, purpose: Purpose, is_http2: bool) -> http::Result<Request<Bytes>> {
+    let custom = |name: &str| get.headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+    let host = custom("host").map_or_else(|| authority(&get.host, get.port), |(_, host)| host.clone());
+    let path = escape(&get.path);
+    let mut request = if is_http2 {
+        Request::get(format!("https://{host}{path}"))
+    } else {
+        Request::get(path).header(header::HOST, host).header(header::CONNECTION, "close")
+    };
+    let defaults = [("user-agent", purpose.user_agent()), ("accept", "*/*")];
+    for (name, value) in defaults.iter().filter(|(name, _)| custom(name).is_none()) {
+        request = request.header(*name, *value);
     }
-    if !named("user-agent") {
-        request = request.header(header::USER_AGENT, agent);
-    }
-    if !named("accept") {
-        request = request.header(header::ACCEPT, "*/*");
-    }
-    request = request.header(header::CONNECTION, "close");
     for (name, value) in &get.headers {
-        request = request.header(name, value);
+        // An empty value removes a default header.
+        let is_removal =
+            value.is_empty() && defaults.iter().any(|(known, _)| known.eq_ignore_ascii_case(name));
+        if !is_removal && !name.eq_ignore_ascii_case("host") {
+            request = request.header(name, value);
+        }
     }
     request.body(Bytes::new())
 }
@@ -236,7 +295,7 @@ fn request(get: &Get, agent: &str) -> http::Result<Request<Bytes>> {
 mod tests {
     use k8s_openapi::{api::core::v1::Container, apimachinery::pkg::util::intstr::IntOrString};
 
-    use super::{Get, port, redirected, request};
+    use super::{Get, Purpose, port, redirected, request};
 
     #[test]
     fn ports_may_be_named() {
@@ -250,15 +309,22 @@ mod tests {
 
     #[test]
     fn requests_are_built_as_in_the_kubelet() {
-        for (path, expected) in
-            [("http://localhost:1/ok?a", "/ok?a"), ("https://x", "/"), ("ok?to=http://y", "/ok?to=http://y")]
-        {
-            let action =
-                serde_json::json!({"port": 80, "path": path, "httpHeaders": [{"name": "Host", "value": ""}]});
+        for (path, expected) in [
+            ("http://localhost:1/ok?a", "/ok?a"),
+            ("https://x", "/"),
+            ("ok?to=http://y", "/ok?to=http://y"),
+            ("//app/healthz", "/healthz"),
+            ("///app", "///app"),
+            ("/\u{e9}|100%?a|b", "/%C3%A9%7C100%25?a|b"),
+        ] {
+            let empty =
+                ["Host", "Accept", "User-Agent"].map(|name| serde_json::json!({"name": name, "value": ""}));
+            let action = serde_json::json!({"port": 80, "path": path, "httpHeaders": empty});
             let get = Get::of(&serde_json::from_value(action).unwrap(), &Container::default(), "10.0.0.2");
-            let request = request(&get.unwrap(), "probe").unwrap();
+            let request = request(&get.unwrap(), Purpose::Probe, false).unwrap();
             assert_eq!(request.uri(), expected);
             assert_eq!(request.headers()["host"], "10.0.0.2:80");
+            assert_eq!(request.headers().len(), 2, "{request:?}");
         }
     }
 
@@ -275,6 +341,12 @@ mod tests {
         assert_eq!(redirected(&get, "https://10.0.0.2/x").unwrap().port, 443);
         assert!(redirected(&get, "http://example.com/").is_none());
         assert!(redirected(&get, "//example.com/").is_none());
+        let named = Get { headers: vec![("Host".into(), "app".into())], ..get.clone() };
+        assert_eq!(
+            ["/x", "http://10.0.0.2/x"].map(|to| redirected(&named, to).unwrap().headers.len()),
+            [1, 0]
+        );
+        assert_eq!(request(&named, Purpose::Probe, true).unwrap().uri(), "https://app/");
 
         let get = Get { path: "/a/b?c=/d".into(), ..get };
         for (location, expected) in [
@@ -287,6 +359,6 @@ mod tests {
             assert_eq!(redirected(&get, location).unwrap().path, expected);
         }
         let get = Get { path: "/a b%20?q=\"<\"".into(), ..get };
-        assert_eq!(request(&get, "probe").unwrap().uri(), "/a%20b%20?q=%22%3C%22");
+        assert_eq!(request(&get, Purpose::Probe, false).unwrap().uri(), "/a%20b%20?q=%22%3C%22");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Event;
+use k8s_openapi::api::core::v1::{Event, Pod};
 use serde_json::json;
 
 use super::{Node, is_ready, phase, restarts};
@@ -163,4 +163,30 @@ async fn a_terminating_pod_has_only_readiness_probes_until_its_containers_exit()
     assert_eq!(counts(), (1, 8));
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(counts(), (1, 8));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_probe_that_cannot_run_is_attempted_three_times() {
+    let node = Node::start().await;
+    node.runtime.refuse("exec_sync", 2, Error::new(Kind::Failed, "busy"));
+    let web = json!({"name": "web", "image": "web:1", "livenessProbe": exec("check", json!({}))});
+    node.create(json!({"containers": [web]})).await;
+    node.wait_until("it is probed", || node.count("exec_sync") > 0).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(node.count("exec_sync"), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_was_marked_unready_while_the_agent_was_down_must_pass_its_probe_again() {
+    let mut node = Node::start().await;
+    let web = json!({"name": "web", "image": "web:1", "readinessProbe": exec("check", json!({}))});
+    node.create(json!({"containers": [web]})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.stop_agent().await;
+    let unready = json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}});
+    node.client.namespaced::<Pod>("default").merge_status("p", &unready).await.unwrap();
+    node.runtime.script_exec("web", 1);
+    node.start_agent();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert!(!is_ready(&node.pod().await.unwrap()));
 }

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::ContainerStatus;
 use super::Worker;
 use crate::{
     pod::{
+        conditions,
         events::Events,
         observed::{Container, Observed, State},
         plan::Key,
@@ -54,7 +55,10 @@ impl Worker {
                 .and_then(|id| id.split_once("://"))
                 .is_some_and(|(_, id)| id == container.id)
         };
-        let before = rows.into_iter().find(is_this).map(|s| (s.started.unwrap_or(false), s.ready));
+        // The control plane marks the pods of a silent node as not ready, but leaves their containers as is.
+        let was_ready = conditions::is_ready(&self.last);
+        let before =
+            rows.into_iter().find(is_this).map(|s| (s.started.unwrap_or(false), s.ready && was_ready));
         Some(ProbeTarget {
             subject: Subject {
                 runtime: Arc::clone(&self.shared.runtime),

@@ -1,10 +1,17 @@
-//! HTTP/1.1 on one connection that the caller has opened.
+//! HTTP on one connection that the caller has opened.
 
 use bytes::Bytes;
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, Fuse},
+};
 use http::{HeaderMap, Request, StatusCode};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http_body_util::Full;
+use hyper::{
+    body::Incoming,
+    client::conn::{http1, http2},
+};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{Body, BoxError, full, limits::RESPONSE_HEADERS_MAX, read};
@@ -32,6 +39,9 @@ pub struct Response {
     pub body: Result<Bytes, BoxError>,
 }
 
+/// A response whose head has arrived. Its body is a future that reads the rest, up to a size limit.
+pub type Head = http::Response<BoxFuture<'static, Result<Bytes, BoxError>>>;
+
 /// Performs the HTTP/1.1 client handshake on a stream.
 pub fn handshake(stream: Box<dyn Stream>) -> BoxFuture<'static, hyper::Result<(Sender, Connection)>> {
     handshake_with(&http1::Builder::new(), stream)
@@ -55,6 +65,19 @@ pub fn exchange(
     request: Request<Bytes>,
     body_bytes_max: usize,
 ) -> BoxFuture<'static, hyper::Result<Response>> {
+    let head = begin_exchange(stream, request, body_bytes_max);
+    Box::pin(async move {
+        let (head, body) = head.await?.into_parts();
+        Ok(Response { status: head.status, headers: head.headers, body: body.await })
+    })
+}
+
+/// Like [`exchange`], but returns before the body is read.
+pub fn begin_exchange(
+    stream: Box<dyn Stream>,
+    request: Request<Bytes>,
+    body_bytes_max: usize,
+) -> BoxFuture<'static, hyper::Result<Head>> {
     let mut builder = http1::Builder::new();
     builder
         .title_case_headers(true)
@@ -65,26 +88,58 @@ pub fn exchange(
     let begun = handshake_with(&builder, stream);
     Box::pin(async move {
         let (sender, connection) = begun.await?;
-        let mut response = send(sender, request.map(full), body_bytes_max);
-        // Connection errors are also reported through the response future.
-        tokio::select! {
-            biased;
-            response = &mut response => return response,
-            _ = connection => {}
-        }
-        response.await
+        receive(send(sender, request.map(full)), connection, body_bytes_max).await
     })
+}
+
+/// Like [`begin_exchange`], for a stream that has negotiated HTTP/2. The request needs an absolute URI. A
+/// task closes the stream once the response is dropped.
+pub fn begin_http2_exchange(
+    stream: Box<dyn Stream>,
+    request: Request<Bytes>,
+    body_bytes_max: usize,
+) -> BoxFuture<'static, hyper::Result<Head>> {
+    let begun = http2::handshake::<_, _, Full<Bytes>>(TokioExecutor::new(), TokioIo::new(stream));
+    let sent = begun.map(move |begun| {
+        begun.map(|(mut sender, connection)| {
+            let response = sender.send_request(request.map(Full::new)).boxed();
+            receive(response.inspect(move |_| drop(sender)).boxed(), connection.boxed(), body_bytes_max)
+        })
+    });
+    let sent: BoxFuture<'static, hyper::Result<BoxFuture<'static, hyper::Result<Head>>>> = sent.boxed();
+    Box::pin(async move { sent.await?.await })
 }
 
 fn send(
     mut sender: Sender,
     request: Request<Body>,
+) -> BoxFuture<'static, hyper::Result<http::Response<Incoming>>> {
+    Box::pin(async move { sender.send_request(request).await })
+}
+
+fn receive(
+    response: BoxFuture<'static, hyper::Result<http::Response<Incoming>>>,
+    connection: Connection,
     body_bytes_max: usize,
-) -> BoxFuture<'static, hyper::Result<Response>> {
+) -> BoxFuture<'static, hyper::Result<Head>> {
+    let mut connection = connection.fuse();
     Box::pin(async move {
-        let (head, body) = sender.send_request(request).await?.into_parts();
-        Ok(Response { status: head.status, headers: head.headers, body: read(body, body_bytes_max).await })
+        let response = drive(&mut connection, response).await?;
+        Ok(response.map(|body| {
+            let body = read(body, body_bytes_max);
+            async move { drive(&mut connection, body).await }.boxed()
+        }))
     })
+}
+
+/// Polls the connection until `step` completes. Connection errors are also reported through `step`.
+async fn drive<T>(connection: &mut Fuse<Connection>, mut step: BoxFuture<'static, T>) -> T {
+    tokio::select! {
+        biased;
+        result = &mut step => return result,
+        _ = connection => {}
+    }
+    step.await
 }
 
 #[cfg(test)]

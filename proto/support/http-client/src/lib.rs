@@ -11,7 +11,8 @@
 //! | proxying or closing an upgraded connection | [`relay`] |
 //! | the HTTP/2 configuration of a listener | [`server::builder`] |
 //!
-//! All clients use HTTP/1.1 without redirects or proxies. The caller is responsible for request timeouts.
+//! Clients use HTTP/1.1, except for [`begin_http2_exchange`], without redirects or proxies. The caller is
+//! responsible for request timeouts.
 //! Bodies and streams are boxed so that hyper's client is compiled once, in this crate.
 //!
 //! ```no_run
@@ -37,7 +38,9 @@ use bytes::{Bytes, BytesMut};
 use futures::{FutureExt as _, TryFutureExt as _, TryStreamExt as _, future::BoxFuture};
 use http_body_util::{BodyExt as _, Full, Limited, combinators::UnsyncBoxBody};
 
-pub use connection::{Connection, Response, Sender, Stream, exchange, handshake};
+pub use connection::{
+    Connection, Head, Response, Sender, Stream, begin_exchange, begin_http2_exchange, exchange, handshake,
+};
 pub use pool::{Builder, Client, Dial};
 pub use tls_verifier as tls;
 
