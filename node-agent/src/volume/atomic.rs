@@ -51,6 +51,11 @@ pub fn write(
     Ok(true)
 }
 
+/// Whether a volume's files have been published at least once.
+pub(super) fn is_written(volume: &Path) -> bool {
+    volume.join(DATA).is_symlink()
+}
+
 /// Creates a file to use as a mount point inside a volume. Its mtime is set to the Unix epoch to distinguish
 /// it from the files that the volume projects. Otherwise the extra file would cause the volume to be
 /// rewritten, which would detach the mount.

@@ -58,8 +58,8 @@ pub enum Work {
     Files {
         /// The files to write.
         files: Payload,
-        /// Whether to use a tmpfs, so that the files never reach a disk.
-        secret: bool,
+        /// Where the files are stored.
+        medium: Medium,
     },
     /// An emptyDir volume.
     Empty {
@@ -86,12 +86,28 @@ pub enum Work {
     Persistent(Source),
 }
 
+/// The storage for a volume's generated files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Medium {
+    /// The node's disk.
+    Disk,
+    /// A tmpfs, so that the files never reach a disk.
+    Memory,
+    /// A tmpfs, unless an earlier version has put the files on disk. A new mount would hide that directory from
+    /// the agent, while running containers still read it.
+    MemoryIfNew,
+}
+
 /// Determines how to set up a volume.
 pub fn plan_setup(inputs: &payload::Inputs<'_>, volume: &Volume) -> Result<Work, Failure> {
     let failed = |error: Error| Failure::new(&volume.name, error);
     if let Some(files) = payload::of(inputs, volume) {
-        let secret = volume.secret.is_some() || volume.projected.is_some();
-        return Ok(Work::Files { files: files.map_err(failed)?, secret });
+        let medium = match (&volume.config_map, &volume.downward_api) {
+            (Some(_), _) => Medium::Disk,
+            (None, Some(_)) => Medium::MemoryIfNew,
+            (None, None) => Medium::Memory,
+        };
+        return Ok(Work::Files { files: files.map_err(failed)?, medium });
     }
     if let Some(empty) = &volume.empty_dir {
         if let Some(size) = empty.medium.as_deref().and_then(|medium| medium.strip_prefix("HugePages")) {
@@ -250,9 +266,14 @@ fn set_up_one(
 ) -> Result<(), Error> {
     let io = |e| Error::File(at.to_owned(), e);
     match work {
-        Work::Files { files, secret } => {
+        Work::Files { files, medium } => {
             create_dir(at, 0o755).map_err(io)?;
-            if *secret && !kernel.is_mount_point(at).map_err(io)? {
+            let in_memory = match medium {
+                Medium::Disk => false,
+                Medium::Memory => true,
+                Medium::MemoryIfNew => !atomic::is_written(at),
+            };
+            if in_memory && !kernel.is_mount_point(at).map_err(io)? {
                 kernel.mount_tmpfs(at, Tmpfs { mode: 0o755, ..Tmpfs::default() }).map_err(io)?;
             }
             let share = || group.map_or(Ok(()), |group| kernel.own_by_group(at, group, true));
@@ -329,7 +350,7 @@ async fn unmount_sub_paths_and_memory(kernel: Arc<dyn Kernel>, pod_dir: PathBuf)
         // The mount table contains canonical paths.
         let pod_dir = pod_dir.canonicalize().unwrap_or(pod_dir);
         let sub_paths = pod_dir.join("subpaths");
-        let plugins = ["empty-dir", "secret", "projected"]
+        let plugins = ["empty-dir", "secret", "projected", "downward-api"]
             .map(|plugin| pod_dir.join(format!("volumes/kubernetes.io~{plugin}")));
         let mut points = kernel.mounts_below(&pod_dir).map_err(|e| Error::File(pod_dir, e))?;
         points.retain(|point| plugins.iter().chain([&sub_paths]).any(|dir| point.starts_with(dir)));
@@ -387,7 +408,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::env::field::Allocatable;
+    use crate::{env::field::Allocatable, sys::kernel::Fake};
 
     #[test]
     fn memory_volumes_take_no_more_than_their_pod_may() {
@@ -412,7 +433,7 @@ mod tests {
         let at = dir.path().join("kubernetes.io~empty-dir/cache");
         // Simulate leftovers from a crash.
         fs::create_dir_all(at.with_extension("new").join("half")).unwrap();
-        create_empty_dir(&crate::sys::kernel::Fake::default(), &at, Some(7)).unwrap();
+        create_empty_dir(&Fake::default(), &at, Some(7)).unwrap();
         let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(&at).unwrap());
         assert_eq!(mode & 0o7777, 0o777);
         assert_eq!(fs::read_dir(&at).unwrap().count(), 0);
@@ -437,5 +458,18 @@ mod tests {
                 "{limits} {named}"
             );
         }
+    }
+
+    #[test]
+    fn a_tmpfs_never_hides_the_files_of_an_earlier_version() {
+        let (dir, kernel) = (tempfile::tempdir().unwrap(), Fake::default());
+        let is_mounted = |name: &str, medium| {
+            let (at, work) = (dir.path().join(name), Work::Files { files: Payload::new(), medium });
+            set_up_one(&kernel, &at, &work, (None, None), Timestamp::UNIX_EPOCH).unwrap();
+            kernel.is_mount_point(&at).unwrap()
+        };
+        assert!(is_mounted("new", Medium::MemoryIfNew));
+        assert!(!is_mounted("old", Medium::Disk));
+        assert!(!is_mounted("old", Medium::MemoryIfNew));
     }
 }

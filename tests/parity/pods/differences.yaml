@@ -63,9 +63,9 @@ older reference:
   lines: ["env A: 'a' => a"]
 
 known bug:
-- reason: Downward API volumes are on disk, lack the annotations kubernetes.io/config.*, and escape control characters as Rust does.
+- reason: Downward API volumes lack the annotations kubernetes.io/config.*, and escape control characters as Rust does.
   shapes: downward.*
-  lines: ['mount /v: tmpfs ro,relatime size=\w+ => tmpfs ro,relatime size=8388608k', '\w+ \S+/a: .*kubernetes.io/config.seen.* => .*']
+  lines: ['\w+ \S+/a: .*kubernetes.io/config.seen.* => .*']
 - reason: The flags or the propagation of some of the runtime's own mounts differ.
   shapes: .*privileged.*|ephemeral|host-(everything|read-only|not-recursive|slave|shared|dev-null)
   lines: ['mount /(|proc\S*|sys/fs/cgroup/\S+): (\w+ r[ow]),.* => \2,.*']
