@@ -20,9 +20,16 @@ pub struct Linux;
 
 impl Kernel for Linux {
     fn mount_tmpfs(&self, path: &Path, tmpfs: Tmpfs) -> io::Result<()> {
-        let options = std::ffi::CString::new(tmpfs.options()).map_err(io::Error::other)?;
-        let flags = MountFlags::NOSUID | MountFlags::NODEV;
-        Ok(rustix::mount::mount("tmpfs", path, "tmpfs", flags, Some(&*options))?)
+        let mount = |more: &str| -> io::Result<()> {
+            let options = std::ffi::CString::new(tmpfs.options() + more).map_err(io::Error::other)?;
+            let flags = MountFlags::NOSUID | MountFlags::NODEV;
+            Ok(rustix::mount::mount("tmpfs", path, "tmpfs", flags, Some(&*options))?)
+        };
+        // Swapping would write Secrets to disk. The option needs Linux 6.4 and the initial user namespace.
+        match mount(",noswap") {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => mount(""),
+            outcome => outcome,
+        }
     }
 
     fn mount_hugetlbfs(&self, path: &Path, page_bytes: u64) -> io::Result<()> {
@@ -117,5 +124,19 @@ mod tests {
     fn a_tmpfs_is_ready_when_it_is_mounted() {
         let tmpfs = Tmpfs { size_bytes: 4096, mode: 0o2777, group: Some(7) };
         assert_eq!(tmpfs.options(), "mode=2777,size=4096,gid=7");
+    }
+
+    #[test]
+    fn a_tmpfs_is_not_swapped() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = dir.path().canonicalize().unwrap();
+        if rustix::mount::mount("tmpfs", &at, "tmpfs", MountFlags::empty(), Some(c"noswap")).is_err() {
+            return test_support::skip("root and Linux 6.4");
+        }
+        Linux.unmount(&at).unwrap();
+        Linux.mount_tmpfs(&at, Tmpfs::default()).unwrap();
+        let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
+        Linux.unmount(&at).unwrap();
+        assert!(table.lines().any(|line| line.contains(at.to_str().unwrap()) && line.contains("noswap")));
     }
 }
