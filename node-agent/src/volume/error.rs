@@ -35,6 +35,8 @@ pub enum Error {
     NoBlockMode,
     #[error("no volume plugin matched")]
     NoPlugin,
+    #[error("unknown storage medium {0:?}")]
+    UnknownMedium(String),
     #[error("the medium must specify a page size, because the pod requests several huge page sizes")]
     AmbiguousPageSize,
     #[error("the pod does not request the huge pages of the medium HugePages{0}")]

@@ -73,6 +73,8 @@ pub enum Work {
         /// The page size, in bytes.
         page_bytes: u64,
     },
+    /// An emptyDir volume with an unknown medium. It is refused, unless an earlier version has created it.
+    UnknownMedium(String),
     /// An image volume. Needs no setup, because the runtime mounts it.
     Image,
     /// A hostPath volume.
@@ -110,14 +112,16 @@ pub fn plan_setup(inputs: &payload::Inputs<'_>, volume: &Volume) -> Result<Work,
         return Ok(Work::Files { files: files.map_err(failed)?, medium });
     }
     if let Some(empty) = &volume.empty_dir {
-        if let Some(size) = empty.medium.as_deref().and_then(|medium| medium.strip_prefix("HugePages")) {
-            return Ok(Work::HugePages { page_bytes: page_bytes(inputs.facts.pod, size).map_err(failed)? });
-        }
-        let memory = empty.medium.as_deref() == Some("Memory");
-        // For a disk-backed emptyDir, the size limit is enforced only by eviction.
-        return Ok(Work::Empty {
-            memory,
-            size_bytes: if memory { memory_bytes(&inputs.facts, empty) } else { 0 },
+        return Ok(match empty.medium.as_deref().unwrap_or("") {
+            // On disk, the size limit is enforced only by eviction.
+            "" => Work::Empty { memory: false, size_bytes: 0 },
+            "Memory" => Work::Empty { memory: true, size_bytes: memory_bytes(&inputs.facts, empty) },
+            medium => match medium.strip_prefix("HugePages") {
+                Some(size) if size.is_empty() || size.starts_with('-') => {
+                    Work::HugePages { page_bytes: page_bytes(inputs.facts.pod, size).map_err(failed)? }
+                }
+                _ => Work::UnknownMedium(medium.to_owned()),
+            },
         });
     }
     if volume.image.is_some() {
@@ -294,8 +298,11 @@ fn set_up_one(
             if kernel.is_mount_point(at).map_err(io)? {
                 return Ok(());
             }
-            kernel.mount_hugetlbfs(at, *page_bytes).map_err(io)
+            kernel.mount_hugetlbfs(at, *page_bytes).map_err(io)?;
+            group.map_or(Ok(()), |group| kernel.own_by_group(at, group, false)).map_err(io)
         }
+        Work::UnknownMedium(_) if at.exists() => Ok(()),
+        Work::UnknownMedium(medium) => Err(Error::UnknownMedium(medium.clone())),
         Work::Image => Ok(()),
         Work::Host { path, r#type } => host::check(path, r#type),
         Work::Persistent(source) => {

@@ -147,3 +147,11 @@ async fn a_persistent_volume_can_grant_a_group() {
     let security = node.runtime.config("web").unwrap().linux.unwrap().security_context.unwrap();
     assert_eq!(security.supplemental_groups, [1234]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_empty_dir_with_an_unknown_medium_is_refused() {
+    let node = Node::start().await;
+    let volumes = json!([{"name": "v", "emptyDir": {"medium": "memory"}}]);
+    node.create(json!({"containers": [{"name": "web", "image": "web:1"}], "volumes": volumes})).await;
+    node.wait_for_event("FailedMount", "unknown storage medium \"memory\"").await;
+}
