@@ -90,19 +90,14 @@ fn put(dir: &Path, path: &str, file: &File) -> io::Result<()> {
     fs::set_permissions(&full, fs::Permissions::from_mode(file.mode))
 }
 
-/// Whether a directory already has exactly these files, with these contents and modes.
+/// Whether a directory already has exactly these files, with these contents. Modes are not compared,
+/// because a pod cannot change them and `fsGroup` widens them.
 fn is_up_to_date(dir: &Path, payload: &Payload) -> bool {
     let mut present = BTreeSet::new();
     if list(dir, Path::new(""), &mut present).is_err() || present.len() != payload.len() {
         return false;
     }
-    payload.iter().all(|(path, file)| {
-        let full = dir.join(path);
-        let mode = fs::metadata(&full).map(|m| m.permissions().mode() & 0o777);
-        // Ignore the group bits, which `fsGroup` may have widened.
-        let modes_agree = mode.is_ok_and(|mode| mode & 0o707 == file.mode & 0o707);
-        modes_agree && fs::read(&full).is_ok_and(|data| data == file.data)
-    })
+    payload.iter().all(|(path, file)| fs::read(dir.join(path)).is_ok_and(|data| data == file.data))
 }
 
 fn list(dir: &Path, below: &Path, out: &mut BTreeSet<PathBuf>) -> io::Result<()> {
@@ -180,6 +175,8 @@ mod tests {
         assert!(put(path, &early));
         assert_eq!(fs::read_to_string(path.join("sub/b")).unwrap(), "2");
         assert!(!put(path, &early), "the same files again change nothing");
+        fs::set_permissions(path.join("a"), super::PermissionsExt::from_mode(0o740)).unwrap();
+        assert!(!put(path, &early), "a widened mode is not a change");
         let target = fs::read_link(path.join("..data")).unwrap();
         assert!(put(path, &payload(&[("a", "3"), ("c", "4")])));
         assert_ne!(fs::read_link(path.join("..data")).unwrap(), target);
