@@ -29,9 +29,11 @@ pub(super) async fn volumes(
     hold: Arc<PodReferences>,
     credentials: Arc<Mutex<Credentials>>,
     pod_ips: Vec<String>,
+    is_refresh: bool,
     cancel: CancellationToken,
 ) -> Outcome {
-    let outcome = set_up(Arc::clone(&shared), Arc::clone(&pod), &hold, &credentials, &pod_ips, &cancel).await;
+    let outcome =
+        set_up(Arc::clone(&shared), Arc::clone(&pod), &hold, &credentials, &pod_ips, is_refresh, &cancel).await;
     if outcome.is_err() && !cancel.is_cancelled() {
         let volumes = shared.host.volumes_over_limit(&shared, spec::uid(&pod)).await;
         if !volumes.is_empty() {
@@ -47,10 +49,13 @@ async fn set_up(
     hold: &PodReferences,
     credentials: &Mutex<Credentials>,
     pod_ips: &[String],
+    is_refresh: bool,
     cancel: &CancellationToken,
 ) -> Result<Option<jiff::Timestamp>, Failure> {
     let now = shared.clock.now();
-    let volumes: Vec<_> = spec::needed_volumes(&pod).into_iter().cloned().collect();
+    let mut volumes: Vec<_> = spec::needed_volumes(&pod).into_iter().cloned().collect();
+    // A host path may be removed while the pod runs, and must not be created again.
+    volumes.retain(|volume| !is_refresh || volume.host_path.is_none());
     let first = volumes.first().map(|v| v.name.clone()).unwrap_or_default();
     hold.synced().await.map_err(|error| Failure::new(&first, error))?;
     // Continue after a failure, so that tokens in other volumes are refreshed before they expire.

@@ -155,3 +155,28 @@ async fn an_empty_dir_with_an_unknown_medium_is_refused() {
     node.create(json!({"containers": [{"name": "web", "image": "web:1"}], "volumes": volumes})).await;
     node.wait_for_event("FailedMount", "unknown storage medium \"memory\"").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn downward_api_files_follow_a_resize_but_host_paths_are_checked_once() {
+    let node = Node::start().await;
+    let flag = node.dir.path().join("flag");
+    let containers = |memory: &str| {
+        let mounts = ["host", "facts"].map(|name| json!({"name": name, "mountPath": name}));
+        let size = json!({"memory": memory});
+        let resources = json!({"requests": size, "limits": size});
+        json!([{"name": "web", "image": "web:1", "volumeMounts": mounts, "resources": resources}])
+    };
+    let limit = json!({"containerName": "web", "resource": "limits.memory"});
+    let volumes = json!([
+        {"name": "host", "hostPath": {"path": flag, "type": "FileOrCreate"}},
+        {"name": "facts", "downwardAPI": {"items": [{"path": "limit", "resourceFieldRef": limit}]}},
+    ]);
+    let pod = node.create(json!({"containers": containers("1Mi"), "volumes": volumes})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    std::fs::remove_file(&flag).unwrap();
+    node.merge(json!({"spec": {"containers": containers("2Mi")}})).await;
+    let uid = pod.metadata.uid.unwrap();
+    let file = node.dir.path().join(format!("pods/{uid}/volumes/kubernetes.io~downward-api/facts/limit"));
+    node.wait_until("the new limit", || std::fs::read_to_string(&file).is_ok_and(|text| text == "2097152")).await;
+    assert!(!flag.exists());
+}

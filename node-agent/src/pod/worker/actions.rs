@@ -48,7 +48,8 @@ impl Worker {
                 let (hold, credentials) = (self.hold(), Arc::clone(&self.credentials));
                 let ips = self.pod_ips(observed);
                 let cancel = self.tasks.cancel.clone();
-                self.tasks.running.spawn(effects::volumes(shared, pod, hold, credentials, ips, cancel))
+                let is_refresh = self.memory.volumes.are_ready;
+                self.tasks.running.spawn(effects::volumes(shared, pod, hold, credentials, ips, is_refresh, cancel))
             }
             Action::CreateSandbox { attempt } => {
                 self.tasks.running.spawn(effects::sandbox(shared, pod, attempt))

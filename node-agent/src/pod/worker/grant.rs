@@ -124,7 +124,13 @@ impl Worker {
                 }
             }
         }
+        let before = Arc::clone(&self.pod);
         self.pod = self.effective_pod();
+        let mut pairs = spec::containers(&before).zip(spec::containers(&self.pod));
+        // Downward API files show the resources.
+        if pairs.any(|((_, old), (_, new))| old.resources != new.resources) {
+            self.memory.due.set(Key::Volumes, Some(self.shared.clock.now()));
+        }
     }
 
     fn effective_pod(&self) -> Arc<Pod> {
