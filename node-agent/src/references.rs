@@ -47,7 +47,7 @@ pub struct Reference {
 pub fn of(pod: &Pod) -> BTreeSet<Reference> {
     let mut found = BTreeSet::new();
     let mut add = |kind: Kind, name: &str| {
-        if !name.is_empty() {
+        if can_exist(kind, name) {
             found.insert(Reference { kind, name: name.to_owned() });
         }
     };
@@ -81,6 +81,15 @@ pub fn of(pod: &Pod) -> BTreeSet<Reference> {
         }
     }
     found
+}
+
+/// Whether an object can have this name. The API accepts any name in `imagePullSecrets` and in volumes, and a
+/// watch for a name such as `a,b` would never sync.
+fn can_exist(kind: Kind, name: &str) -> bool {
+    match kind {
+        Kind::ConfigMap | Kind::Secret => api::names::is_dns_subdomain(name),
+        Kind::TrustBundle | Kind::Signer => !name.is_empty(),
+    }
 }
 
 fn of_trust_bundle(source: &ClusterTrustBundleProjection) -> (Kind, &str) {
@@ -278,6 +287,9 @@ impl PodReferences {
 
 impl env::Sources for PodReferences {
     fn config_map(&self, name: &str) -> Result<Option<Arc<ConfigMap>>, env::Error> {
+        if !can_exist(Kind::ConfigMap, name) {
+            return Ok(None);
+        }
         match &self.get(Kind::ConfigMap, name)?.copy {
             Copy::ConfigMap(informer) => Ok(informer.find(&self.namespace, name)),
             Copy::Secret(_) | Copy::TrustBundles(_) => Ok(None),
@@ -285,6 +297,9 @@ impl env::Sources for PodReferences {
     }
 
     fn secret(&self, name: &str) -> Result<Option<Arc<Secret>>, env::Error> {
+        if !can_exist(Kind::Secret, name) {
+            return Ok(None);
+        }
         match &self.get(Kind::Secret, name)?.copy {
             Copy::Secret(informer) => Ok(informer.find(&self.namespace, name)),
             Copy::ConfigMap(_) | Copy::TrustBundles(_) => Ok(None),
@@ -352,5 +367,16 @@ mod tests {
         let second = references.hold(&pod, &Arc::default());
         second.synced().await.unwrap();
         assert!(second.config_map("map").unwrap().is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_impossible_name_is_missing_and_is_not_watched() {
+        let references = References::new(Arc::new(client::fake::Objects::new()), CancellationToken::new());
+        let spec = json!({"containers": [], "imagePullSecrets": [{"name": "a,b"}, {"name": "a/b"}]});
+        let pod: Pod =
+            serde_json::from_value(json!({"metadata": {"namespace": "ns"}, "spec": spec})).unwrap();
+        let hold = references.hold(&pod, &Arc::default());
+        hold.synced().await.unwrap();
+        assert!(references.is_empty() && hold.secret("a,b").unwrap().is_none());
     }
 }
