@@ -187,7 +187,7 @@ impl References {
             one.listeners.lock().push(Arc::downgrade(changed));
             held.insert(reference, one);
         }
-        PodReferences { namespace, held }
+        PodReferences { namespace, held, maps: Pinned::default(), secrets: Pinned::default() }
     }
 
     /// How many objects are watched.
@@ -247,6 +247,27 @@ fn notifying<K: client::Object>(informer: Informer<K>, listeners: &Arc<Listeners
 pub struct PodReferences {
     namespace: String,
     held: BTreeMap<Reference, Arc<Watched>>,
+    maps: Pinned<ConfigMap>,
+    secrets: Pinned<Secret>,
+}
+
+/// The immutable objects that a pod has read, by name. The pod keeps them if they are deleted or replaced.
+type Pinned<K> = Mutex<BTreeMap<String, Arc<K>>>;
+
+/// Returns the pinned object if there is one. Otherwise returns `found`, and pins it if it is immutable.
+fn pin<K>(
+    pinned: &Pinned<K>,
+    name: &str,
+    found: Option<Arc<K>>,
+    immutable: fn(&K) -> Option<bool>,
+) -> Option<Arc<K>> {
+    let mut pinned = pinned.lock();
+    if let Some(object) = &found
+        && immutable(object) == Some(true)
+    {
+        pinned.entry(name.to_owned()).or_insert_with(|| Arc::clone(object));
+    }
+    pinned.get(name).cloned().or(found)
 }
 
 impl PodReferences {
@@ -291,7 +312,9 @@ impl env::Sources for PodReferences {
             return Ok(None);
         }
         match &self.get(Kind::ConfigMap, name)?.copy {
-            Copy::ConfigMap(informer) => Ok(informer.find(&self.namespace, name)),
+            Copy::ConfigMap(informer) => {
+                Ok(pin(&self.maps, name, informer.find(&self.namespace, name), |map| map.immutable))
+            }
             Copy::Secret(_) | Copy::TrustBundles(_) => Ok(None),
         }
     }
@@ -301,7 +324,9 @@ impl env::Sources for PodReferences {
             return Ok(None);
         }
         match &self.get(Kind::Secret, name)?.copy {
-            Copy::Secret(informer) => Ok(informer.find(&self.namespace, name)),
+            Copy::Secret(informer) => {
+                Ok(pin(&self.secrets, name, informer.find(&self.namespace, name), |secret| secret.immutable))
+            }
             Copy::ConfigMap(_) | Copy::TrustBundles(_) => Ok(None),
         }
     }
@@ -378,5 +403,24 @@ mod tests {
         let hold = references.hold(&pod, &Arc::default());
         hold.synced().await.unwrap();
         assert!(references.is_empty() && hold.secret("a,b").unwrap().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_its_readers_keep_a_deleted_immutable_object() {
+        let objects = client::fake::Objects::new();
+        let client = client::Client::new(Arc::new(objects.clone()));
+        let references = References::new(Arc::new(objects), CancellationToken::new());
+        let map = json!({"metadata": {"name": "map", "namespace": "ns"}, "immutable": true});
+        client.create(&serde_json::from_value::<ConfigMap>(map).unwrap()).await.unwrap();
+        let spec = json!({"containers": [], "volumes": [{"name": "v", "configMap": {"name": "map"}}]});
+        let pod: Pod =
+            serde_json::from_value(json!({"metadata": {"namespace": "ns"}, "spec": spec})).unwrap();
+        let has_map = |hold: &PodReferences| hold.config_map("map").unwrap().is_some();
+        let first = references.hold(&pod, &Arc::default());
+        first.synced().await.unwrap();
+        assert!(has_map(&first));
+        client.namespaced::<ConfigMap>("ns").delete("map").await.unwrap();
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert!(has_map(&first) && !has_map(&references.hold(&pod, &Arc::default())));
     }
 }
