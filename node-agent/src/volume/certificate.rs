@@ -69,6 +69,8 @@ pub struct Issued {
     /// The pod's certificate, followed by any intermediate CA certificates.
     pub chain: String,
     refresh_at: Timestamp,
+    /// The expiration time. Unknown for a certificate that was issued before the agent started.
+    not_after: Option<Timestamp>,
 }
 
 /// The certificates of one pod.
@@ -105,6 +107,7 @@ enum RequestState {
     Issued {
         chain: String,
         refresh_at: Timestamp,
+        not_after: Option<Timestamp>,
     },
 }
 
@@ -160,6 +163,9 @@ impl Slot {
         if is_late && self.quiet_until <= now {
             self.quiet_until = after(now, limits::POD_CERTIFICATE_RETRY);
             shared.events(pod).warning("CertificateOverdueForRefresh", chain(&why));
+            if self.issued.as_ref().and_then(|issued| issued.not_after).is_some_and(|end| end <= now) {
+                shared.events(pod).warning("CertificateExpired", "PodCertificate expired");
+            }
         }
         Ok(())
     }
@@ -198,14 +204,15 @@ impl Slot {
                 }
                 RequestState::Refused(why) => {
                     self.request = None;
+                    shared.events(pod).warning(&why.1.type_, why.to_string());
                     self.refused = Some((after(now, limits::POD_CERTIFICATE_RETRY), why.clone()));
                     return Err(why.into());
                 }
-                RequestState::Issued { chain, refresh_at } => {
+                RequestState::Issued { chain, refresh_at, not_after } => {
                     // Enforce a minimum delay before the next renewal. If the node's clock is far ahead,
                     // every new certificate would otherwise be due immediately, causing a request loop.
                     let refresh_at = refresh_at.max(after(now, limits::POD_CERTIFICATE_RETRY));
-                    let issued = Issued { key: key.pem.clone(), chain, refresh_at };
+                    let issued = Issued { key: key.pem.clone(), chain, refresh_at, not_after };
                     *self = Self { issued: Some(Arc::new(issued)), ..Self::default() };
                     return Ok(());
                 }
@@ -243,7 +250,7 @@ async fn load_from_volume(
             }
         }
     }
-    Some(Issued { key, chain, refresh_at: now })
+    Some(Issued { key, chain, refresh_at: now, not_after: None })
 }
 
 fn generate(key_type: &str) -> Result<Key, Error> {
@@ -328,6 +335,7 @@ fn request_state(request: Option<PodCertificateRequest>, key: &Key) -> RequestSt
         (Some(chain), Some(refresh_at)) => RequestState::Issued {
             chain: api::pem::certificate_blocks(&chain).collect(),
             refresh_at: refresh_at.0,
+            not_after: status.not_after.map(|end| end.0),
         },
         _ => RequestState::Pending,
     }

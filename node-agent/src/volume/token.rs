@@ -35,11 +35,13 @@ pub struct Tokens {
 #[derive(Clone, Debug)]
 struct CachedToken {
     text: String,
+    expires: Timestamp,
     renew_at: Timestamp,
 }
 
 impl Tokens {
-    /// Requests the tokens that are missing or due for renewal. A failed renewal keeps the current token.
+    /// Requests the tokens that are missing or due for renewal. A failed renewal keeps the current token,
+    /// and is an error only once that token has expired.
     pub async fn refresh(
         &mut self,
         client: &client::Client,
@@ -56,10 +58,12 @@ impl Tokens {
             }
             match request(client, pod, token_spec).await {
                 Ok((text, expires)) => {
-                    self.cached
-                        .insert(token_spec.clone(), CachedToken { text, renew_at: renew_at(now, expires) });
+                    self.cached.insert(
+                        token_spec.clone(),
+                        CachedToken { text, expires, renew_at: renew_at(now, expires) },
+                    );
                 }
-                Err(why) => match self.cached.get_mut(token_spec) {
+                Err(why) => match self.cached.get_mut(token_spec).filter(|cached| cached.expires > now) {
                     Some(cached) => cached.renew_at = after(now, limits::TOKEN_REFRESH_MIN),
                     None => return Err(Error::Fetch(Box::new(why))),
                 },
@@ -119,7 +123,7 @@ pub async fn request(
 
 #[cfg(test)]
 mod tests {
-    use super::{Duration, Timestamp, after, renew_at};
+    use super::*;
 
     #[test]
     fn tokens_are_renewed_before_they_expire_and_at_least_daily() {
@@ -128,5 +132,20 @@ mod tests {
         assert_eq!(renew_at(now, hours(10)), hours(8));
         assert_eq!(renew_at(now, hours(1_000)), hours(24));
         assert!(renew_at(now, now) > now);
+    }
+
+    #[tokio::test]
+    async fn a_failed_renewal_is_an_error_once_the_token_has_expired() {
+        let client = client::Client::new(std::sync::Arc::new(client::fake::Objects::new()));
+        let at = |seconds| Timestamp::from_second(seconds).unwrap();
+        let pod = json!({"metadata": {"name": "p", "namespace": "ns"}, "spec": {"containers": []}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let wanted = [TokenSpec { audience: String::new(), expiration_s: 600 }];
+        let cached = CachedToken { text: "old".into(), expires: at(600), renew_at: at(480) };
+        let mut tokens = Tokens { cached: [(wanted[0].clone(), cached)].into() };
+        for (now, is_ok) in [(500, true), (700, false)] {
+            assert_eq!(tokens.refresh(&client, &pod, &wanted, at(now)).await.is_ok(), is_ok, "{now}");
+            assert_eq!(tokens.texts()[&wanted[0]], "old");
+        }
     }
 }

@@ -93,6 +93,8 @@ async fn a_pod_waits_for_its_certificate_and_keeps_it_until_the_next_is_issued()
     complete_request(&node, "Denied", "CCCC").await;
     assert!(node.clock.now() > after(issued_at, Duration::from_secs(1_700)), "it is not refreshed early");
     node.wait_for_event("CertificateOverdueForRefresh", "denied the request: Said").await;
+    node.wait_for_event("Denied", "Said").await;
+    node.wait_for_event("CertificateExpired", "expired").await;
     assert_eq!(read(&file), first);
     complete_request(&node, "Issued", "BBBB").await;
     node.wait_until("the next is there", || read(&file).ends_with(&pem("BBBB"))).await;
