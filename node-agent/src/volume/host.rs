@@ -31,14 +31,9 @@ fn create_dir(path: &str) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o755).create(path)
 }
 
-/// Creates a file but not its parent directories, as upstream.
+/// Creates a file but not its parent directories, as upstream. A dangling symlink gets its target.
 fn create_file(path: &str) -> io::Result<()> {
-    let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o644).open(path);
-    match file {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        // The path may have been created concurrently. If it is not a file, the runtime reports the error.
-        _ => Ok(()),
-    }
+    fs::OpenOptions::new().append(true).create(true).mode(0o644).open(path).map(drop)
 }
 
 #[cfg(test)]
@@ -56,6 +51,9 @@ mod tests {
         check(&path("new/file"), "FileOrCreate").unwrap();
         check(&path("new/file"), "File").unwrap();
         assert!(check(&path("new/file"), "DirectoryOrCreate").is_err());
+        std::os::unix::fs::symlink("target", path("link")).unwrap();
+        check(&path("link"), "FileOrCreate").unwrap();
+        check(&path("target"), "File").unwrap();
         assert!(check(&path("none/file"), "FileOrCreate").is_err(), "directories are not made for files");
     }
 }
