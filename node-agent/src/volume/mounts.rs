@@ -244,7 +244,11 @@ fn open_inside(root: &Path, sub: &str) -> Result<OwnedFd, Error> {
     let top = lookup::directory(root).map_err(|e| failed(e.into()))?;
     // New directories inherit the mode of the volume's root.
     let mode = fstat(&top).map_err(|e| failed(e.into()))?.st_mode & 0o7777;
-    let open = |path: &Path| lookup::beneath(&top, path, OFlags::empty());
+    // Only the lookup of a directory triggers an automount, such as an autofs entry or a nested NFS export.
+    let open = |path: &Path| match lookup::beneath(&top, path, OFlags::DIRECTORY) {
+        Err(Errno::NOTDIR) => lookup::beneath(&top, path, OFlags::empty()),
+        opened => opened,
+    };
     let mut path = PathBuf::from(".");
     let mut at = open(&path).map_err(|e| failed(e.into()))?;
     for part in parts.components() {
