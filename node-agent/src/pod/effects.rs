@@ -33,14 +33,15 @@ pub(super) async fn volumes(
     cancel: CancellationToken,
 ) -> Outcome {
     let outcome =
-        set_up(Arc::clone(&shared), Arc::clone(&pod), &hold, &credentials, &pod_ips, is_refresh, &cancel).await;
+        set_up(Arc::clone(&shared), Arc::clone(&pod), &hold, &credentials, &pod_ips, is_refresh, &cancel)
+            .await;
     if outcome.is_err() && !cancel.is_cancelled() {
         let volumes = shared.host.volumes_over_limit(&shared, spec::uid(&pod)).await;
         if !volumes.is_empty() {
             return Outcome::OverAttachmentLimit(volumes);
         }
     }
-    Outcome::Volumes(outcome)
+    Outcome::Volumes(outcome.map_err(|failure| failure.in_pod(&pod)))
 }
 
 async fn set_up(

@@ -2,7 +2,9 @@
 
 use std::{io, path::PathBuf};
 
-use super::{certificate, csi, local, token};
+use k8s_openapi::api::core::v1::Pod;
+
+use super::{certificate, csi, local, persistent, token};
 use crate::{budget, env};
 
 /// A volume that could not be set up. The message ends in a space to match the kubelet, which prints a space
@@ -12,6 +14,7 @@ use crate::{budget, env};
 pub struct Failure {
     volume: String,
     source: Box<Error>,
+    reason: &'static str,
 }
 
 impl Failure {
@@ -21,7 +24,20 @@ impl Failure {
     }
 
     pub(crate) fn new(volume: &str, error: impl Into<Error>) -> Self {
-        Self { volume: volume.to_owned(), source: Box::new(error.into()) }
+        Self { volume: volume.to_owned(), source: Box::new(error.into()), reason: "FailedMount" }
+    }
+
+    /// Gives the failure its own reason if the pod uses the volume as a block device and its claim is valid.
+    pub(crate) fn in_pod(self, pod: &Pod) -> Self {
+        let is_claim =
+            matches!(*self.source, Error::Claim(..) | Error::ClaimTimeout(_) | Error::VolumeMode(..));
+        let (_, is_device) = persistent::uses(pod, &self.volume);
+        if is_device && !is_claim { Self { reason: "FailedMapVolume", ..self } } else { self }
+    }
+
+    /// Returns the reason of the event that reports the failure.
+    pub(crate) fn reason(&self) -> &'static str {
+        self.reason
     }
 }
 
@@ -33,6 +49,8 @@ pub enum Error {
     Unsupported,
     #[error("this kind of volume cannot be a block device")]
     NoBlockMode,
+    #[error("the volume has volumeMode {0}, but is specified in {1}")]
+    VolumeMode(&'static str, &'static str),
     #[error("no volume plugin matched")]
     NoPlugin,
     #[error("unknown storage medium {0:?}")]

@@ -256,6 +256,7 @@ async fn find(shared: &Shared, pod: &Pod, volume: &Volume, name: &str) -> Result
     let fetch = |e| ClaimError::FetchVolume(bound.to_owned(), e);
     let found: PersistentVolume = client.all().get(bound).await.map_err(fetch).map_err(faulty)?;
     check(&found, &claim).map_err(faulty)?;
+    check_mode(pod, &volume.name, &found)?;
     if found.spec.as_ref().is_some_and(|spec| spec.node_affinity.is_some()) {
         let node: Node = client.all().get(&shared.options.node_name).await.map_err(Error::FetchNode)?;
         // Pods that set `nodeName` bypass the scheduler's node affinity check.
@@ -289,6 +290,25 @@ fn check(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(),
         }
         Some(_) => Ok(()),
     }
+}
+
+/// Refuses a block volume in `volumeMounts`, and a file system in `volumeDevices`.
+fn check_mode(pod: &Pod, name: &str, volume: &PersistentVolume) -> Result<(), Error> {
+    let mode = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
+    match (mode == Some("Block"), uses(pod, name)) {
+        (true, (true, _)) => Err(Error::VolumeMode("Block", "volumeMounts")),
+        (false, (_, true)) => Err(Error::VolumeMode("Filesystem", "volumeDevices")),
+        _ => Ok(()),
+    }
+}
+
+/// Whether a pod names a volume in any `volumeMounts`, and in any `volumeDevices`.
+pub(super) fn uses(pod: &Pod, name: &str) -> (bool, bool) {
+    let ephemeral = spec::ephemeral(pod);
+    let all = || spec::init(pod).iter().chain(spec::regular(pod)).chain(&ephemeral);
+    let is_mount = all().any(|one| one.volume_mounts.iter().flatten().any(|mount| mount.name == name));
+    let is_device = all().any(|one| one.volume_devices.iter().flatten().any(|device| device.name == name));
+    (is_mount, is_device)
 }
 
 /// Returns a PersistentVolume's source. `ours` is the directory of volumes that the agent provisions.

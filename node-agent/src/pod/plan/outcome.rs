@@ -70,7 +70,7 @@ impl Memory {
                 return is_new.then(|| Event::warning("FailedMount", chain(failure)));
             }
             Outcome::Volumes(Err(failure)) => {
-                (limits::SETUP_RETRY, Some(Event::warning("FailedMount", chain(failure))))
+                (limits::SETUP_RETRY, Some(Event::warning(failure.reason(), chain(failure))))
             }
             Outcome::Unprepared(why) => {
                 let text = format!("Failed to prepare dynamic resources: {}", chain(why));

@@ -1,7 +1,7 @@
 //! Tests of volume setup and refresh.
 
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{Node, is_ready, restarts, row};
 
@@ -127,19 +127,38 @@ async fn data_of_a_claim_outlives_its_pod() {
     assert_eq!(std::fs::read_to_string(data.join("row")).unwrap(), "1");
 }
 
+/// Creates the claim `c`, bound to the PersistentVolume `pv`.
+async fn create_claim(node: &Node, annotations: Value, mut spec: Value) {
+    let claim = json!({"metadata": {"name": "c", "namespace": "default"}, "spec": {"volumeName": "pv"}});
+    let claim = node.client.create::<PersistentVolumeClaim>(&serde_json::from_value(claim).unwrap()).await;
+    spec["claimRef"] = json!({"uid": claim.unwrap().metadata.uid});
+    let bound = json!({"status": {"phase": "Bound"}});
+    node.client.namespaced::<PersistentVolumeClaim>("default").merge_status("c", &bound).await.unwrap();
+    let volume = json!({"metadata": {"name": "pv", "annotations": annotations}, "spec": spec});
+    node.client.create::<PersistentVolume>(&serde_json::from_value(volume).unwrap()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_must_be_used_in_its_volume_mode() {
+    for (mode, (field, path), reason, text) in [
+        ("Block", ("volumeMounts", "mountPath"), "FailedMount", "specified in volumeMounts"),
+        ("Filesystem", ("volumeDevices", "devicePath"), "FailedMount", "specified in volumeDevices"),
+        ("Block", ("volumeDevices", "devicePath"), "FailedMapVolume", "is not a block device"),
+    ] {
+        let node = Node::start().await;
+        create_claim(&node, json!({}), json!({"volumeMode": mode, "local": {"path": node.dir.path()}})).await;
+        let web = json!({"name": "web", "image": "web:1", field: [{"name": "v", path: "/v"}]});
+        let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
+        node.create(json!({"containers": [web], "volumes": volumes})).await;
+        node.wait_for_event(reason, text).await;
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_persistent_volume_can_grant_a_group() {
     let node = Node::start().await;
-    let claim = json!({"metadata": {"name": "c", "namespace": "default"}, "spec": {"volumeName": "pv"}});
-    let claim = node.client.create::<PersistentVolumeClaim>(&serde_json::from_value(claim).unwrap()).await;
-    let uid = claim.unwrap().metadata.uid;
-    let bound = json!({"status": {"phase": "Bound"}});
-    node.client.namespaced::<PersistentVolumeClaim>("default").merge_status("c", &bound).await.unwrap();
-    let volume = json!({
-        "metadata": {"name": "pv", "annotations": {"pv.beta.kubernetes.io/gid": "1234"}},
-        "spec": {"hostPath": {"path": node.dir.path()}, "claimRef": {"uid": uid}},
-    });
-    node.client.create::<PersistentVolume>(&serde_json::from_value(volume).unwrap()).await.unwrap();
+    let annotations = json!({"pv.beta.kubernetes.io/gid": "1234"});
+    create_claim(&node, annotations, json!({"hostPath": {"path": node.dir.path()}})).await;
     let web = json!({"name": "web", "image": "web:1", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
     let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
     node.create(json!({"containers": [web], "volumes": volumes})).await;
@@ -177,6 +196,7 @@ async fn downward_api_files_follow_a_resize_but_host_paths_are_checked_once() {
     node.merge(json!({"spec": {"containers": containers("2Mi")}})).await;
     let uid = pod.metadata.uid.unwrap();
     let file = node.dir.path().join(format!("pods/{uid}/volumes/kubernetes.io~downward-api/facts/limit"));
-    node.wait_until("the new limit", || std::fs::read_to_string(&file).is_ok_and(|text| text == "2097152")).await;
+    node.wait_until("the new limit", || std::fs::read_to_string(&file).is_ok_and(|text| text == "2097152"))
+        .await;
     assert!(!flag.exists());
 }
