@@ -59,6 +59,8 @@ pub struct Fake {
     mounts: parking_lot::Mutex<std::collections::BTreeSet<PathBuf>>,
     /// Directory quotas, in bytes.
     pub limits: parking_lot::Mutex<std::collections::BTreeMap<PathBuf, u64>>,
+    /// The last group that was applied to each directory.
+    pub groups: parking_lot::Mutex<std::collections::BTreeMap<PathBuf, u32>>,
     /// The limits of cgroups.
     pub cgroups: parking_lot::Mutex<std::collections::BTreeMap<String, cgroup::Limits>>,
     /// Makes `bind` send one message and then hang until the receiver is dropped.
@@ -103,7 +105,8 @@ impl Kernel for Fake {
         Ok(self.mounts.lock().contains(path))
     }
 
-    fn own_by_group(&self, _path: &Path, _group: u32, _read_only: bool) -> io::Result<()> {
+    fn own_by_group(&self, path: &Path, group: u32, _read_only: bool) -> io::Result<()> {
+        self.groups.lock().insert(path.to_owned(), group);
         Ok(())
     }
 

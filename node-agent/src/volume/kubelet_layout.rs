@@ -8,13 +8,16 @@
 
 use std::{
     fs, io,
-    os::{fd::AsFd, unix::fs::symlink},
+    os::{
+        fd::AsFd,
+        unix::fs::{MetadataExt, symlink},
+    },
     path::{Path, PathBuf},
 };
 
 use tracing::warn;
 
-use super::ignore_missing;
+use super::{entries, ignore_missing};
 use crate::sys::Kernel;
 
 /// Records the PersistentVolume name next to the claim's path `at`, so that the mount can be restored after a
@@ -45,6 +48,16 @@ pub(super) fn has_vanished(kernel: &dyn Kernel, at: &Path) -> bool {
 /// Whether the claim's path `at` belongs to a local volume.
 pub(super) fn is_local(at: &Path) -> bool {
     record_path(at).is_symlink()
+}
+
+/// Returns the group of the local volume at the claim's path `at`, if another pod has mounted the volume.
+pub(super) fn group_in_use(kernel: &dyn Kernel, at: &Path) -> Option<u32> {
+    let (point, pod_dir) = (mount_point(at).filter(|_| is_local(at))?, at.ancestors().nth(3)?);
+    let relative = point.strip_prefix(pod_dir).ok()?;
+    let others = entries(pod_dir.parent()?).ok()?.into_iter().filter(|other| other != pod_dir);
+    let mut points = others.map(|other| other.join(relative));
+    let mounted = points.find(|point| kernel.is_mount_point(point).unwrap_or(false))?;
+    Some(fs::metadata(mounted).ok()?.gid())
 }
 
 fn mount_point(at: &Path) -> Option<PathBuf> {

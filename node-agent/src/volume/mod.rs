@@ -306,6 +306,8 @@ fn set_up_one(
         Work::Image => Ok(()),
         Work::Host { path, r#type } => host::check(path, r#type),
         Work::Persistent(source) => {
+            // A change of ownership could lock out the pod that already uses the volume.
+            let ownership = ownership.filter(|_| kubelet_layout::group_in_use(kernel, at).is_none());
             persistent::set_up(kernel, at, source, ownership)?;
             kubelet_layout::mount(kernel, at);
             Ok(())
@@ -478,5 +480,18 @@ mod tests {
         assert!(is_mounted("new", Medium::MemoryIfNew));
         assert!(!is_mounted("old", Medium::Disk));
         assert!(!is_mounted("old", Medium::MemoryIfNew));
+    }
+
+    #[test]
+    fn only_the_first_pod_of_a_local_volume_changes_its_group() {
+        let (dir, kernel) = (tempfile::tempdir().unwrap(), Fake::default());
+        let work = Work::Persistent(Source::Directory { path: dir.path().to_owned(), size_bytes: None });
+        for group in [1, 2] {
+            let at = dir.path().join(format!("pods/{group}/volumes/claim/data"));
+            kubelet_layout::record(&at, Path::new("pv")).unwrap();
+            let ownership = Ownership { group, only_on_mismatch: false };
+            set_up_one(&kernel, &at, &work, (Some(group), Some(ownership)), Timestamp::UNIX_EPOCH).unwrap();
+            assert_eq!(kernel.groups.lock()[dir.path()], 1);
+        }
     }
 }

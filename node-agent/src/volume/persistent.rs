@@ -15,7 +15,7 @@ use std::{
 use client::{Client, local_volumes::PROVISIONER, refs, volumes};
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{
-    NFSVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
+    NFSVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, Volume,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -167,6 +167,14 @@ async fn provide(
         Box::pin(csi::expansion::on_mount(shared, pod, &claim, &of_driver)).await?;
         return Ok(source);
     }
+    let is_single_pod = |spec: &PersistentVolumeSpec| {
+        spec.local.is_some() && spec.access_modes.iter().flatten().any(|mode| mode == "ReadWriteOncePod")
+    };
+    let pod_dir = shared.options.pod_dir(spec::uid(pod));
+    if found.spec.as_ref().is_some_and(is_single_pod) {
+        let (pod_dir, name) = (pod_dir.clone(), refs::name(&found).to_owned());
+        tokio::task::spawn_blocking(move || reserve(&pod_dir, &name)).await??;
+    }
     let (copy, ours) = (Box::new(found.clone()), shared.options.volumes_dir());
     let source = tokio::task::spawn_blocking(move || source(&copy, &ours)).await??;
     if matches!(source, Source::Directory { .. }) {
@@ -181,13 +189,37 @@ async fn provide(
         let opened = tokio::time::timeout(limits::REFERENCE_TIMEOUT, open).await;
         opened.map_err(|_| Error::ClaimTimeout(claim))?.map_err(Box::new)?;
     }
+    let (at, name) = (super::path(&pod_dir, volume), PathBuf::from(refs::name(&found)));
     if matches!(source, Source::Directory { .. } | Source::Local { .. }) {
-        let at = super::path(&shared.options.pod_dir(spec::uid(pod)), volume);
-        let name = PathBuf::from(refs::name(&found));
-        let record = move || kubelet_layout::record(&at, &name).map_err(|e| Error::File(at.clone(), e));
-        tokio::task::spawn_blocking(record).await??;
+        let kernel = Arc::clone(&shared.kernel);
+        let record = move || {
+            let recorded = kubelet_layout::record(&at, &name).map_err(|e| Error::File(at.clone(), e));
+            recorded.map(|()| kubelet_layout::group_in_use(&*kernel, &at))
+        };
+        let in_use = tokio::task::spawn_blocking(record).await??;
+        if let Some((wanted, present)) = spec::fs_group(pod).zip(in_use).filter(|(one, other)| one != other) {
+            let text = format!(
+                "The requested fsGroup is {wanted}, but another pod uses the volume {} with GID {present}",
+                refs::name(&found)
+            );
+            shared.events(pod).warning("AlreadyMountedVolume", text);
+        }
     }
     Ok(source)
+}
+
+/// Reserves a local `ReadWriteOncePod` volume for a pod until its volumes are torn down. The scheduler enforces
+/// the mode too, but pods that set `nodeName` bypass it.
+fn reserve(pod_dir: &Path, name: &str) -> Result<(), Error> {
+    static RESERVING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let marker = |pod_dir: &Path| pod_dir.join(format!("volumes/kubernetes.io~{PLUGIN}/pv~reserved/{name}"));
+    let (own, failed) = (marker(pod_dir), |e| Error::File(pod_dir.to_owned(), e));
+    let _alone = RESERVING.lock();
+    let pods = super::entries(pod_dir.parent().unwrap_or(pod_dir)).map_err(failed)?;
+    if !own.exists() && pods.iter().any(|other| marker(other).exists()) {
+        return Err(csi::Error::InUse.into());
+    }
+    fs::create_dir_all(own).map_err(failed)
 }
 
 /// Returns the supplemental groups that a pod's PersistentVolumes grant, once its volumes are set up.
@@ -603,5 +635,15 @@ mod tests {
         for path in ["v", "new/original"] {
             assert!(matches!(of(path), Err(Error::ForeignPath(..))), "{path}");
         }
+    }
+
+    #[test]
+    fn a_single_pod_volume_is_reserved_until_teardown() {
+        let dir = tempfile::tempdir().unwrap();
+        let is_free = |pod: &str, name: &str| reserve(&dir.path().join(pod), name).is_ok();
+        assert!(is_free("one", "pv") && is_free("one", "pv") && is_free("two", "other"));
+        assert!(!is_free("two", "pv"));
+        fs::remove_dir_all(dir.path().join("one/volumes")).unwrap();
+        assert!(is_free("two", "pv"));
     }
 }
