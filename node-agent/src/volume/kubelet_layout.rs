@@ -1,5 +1,5 @@
 //! Bind-mounts local volumes at the kubelet's path,
-//! `volumes/kubernetes.io~local-volume/<PersistentVolume name>`.
+//! `volumes/kubernetes.io~local-volume/<PersistentVolume name>`, and NFS volumes in `kubernetes.io~nfs`.
 //!
 //! Backup tools such as Velero expect volumes at the kubelet's path. Containers use the claim's own entry in
 //! the pod directory, so they do not depend on this mount. [`super::tear_down`] unmounts it, and
@@ -18,14 +18,26 @@ use std::{
 use tracing::warn;
 
 use super::{entries, ignore_missing};
-use crate::sys::Kernel;
+use crate::sys::{Kernel, lookup};
+
+/// The extension that replaces that of [`record_path`] for an NFS volume.
+const NFS_RECORD: &str = "pv~nfs";
 
 /// Records the PersistentVolume name next to the claim's path `at`, so that the mount can be restored after a
 /// reboot without the API server.
 pub(super) fn record(at: &Path, name: &Path) -> io::Result<()> {
-    at.parent().map_or(Ok(()), fs::create_dir_all)?;
-    ignore_missing(fs::remove_file(record_path(at)))?;
-    symlink(name, record_path(at))
+    write_record(&record_path(at), name)
+}
+
+/// Like [`record`], for an NFS PersistentVolume.
+pub(super) fn record_nfs(at: &Path, name: &Path) -> io::Result<()> {
+    write_record(&at.with_extension(NFS_RECORD), name)
+}
+
+fn write_record(path: &Path, name: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    ignore_missing(fs::remove_file(path))?;
+    symlink(name, path)
 }
 
 /// Bind-mounts the claim's path `at` if its PersistentVolume name was recorded. Idempotent. Failures are
@@ -33,7 +45,7 @@ pub(super) fn record(at: &Path, name: &Path) -> io::Result<()> {
 pub(super) fn mount(kernel: &dyn Kernel, at: &Path) {
     let Some(point) = mount_point(at) else { return };
     if let Err(error) = bind(kernel, at, &point) {
-        warn!(path = %point.display(), %error, "cannot mount a local volume for backup tools");
+        warn!(path = %point.display(), %error, "cannot mount a volume for backup tools");
         // Remove the empty mount point. Otherwise a backup tool would back up the empty directory and report
         // success.
         let _ = fs::remove_dir(&point);
@@ -61,15 +73,19 @@ pub(super) fn group_in_use(kernel: &dyn Kernel, at: &Path) -> Option<u32> {
 }
 
 fn mount_point(at: &Path) -> Option<PathBuf> {
-    let name = fs::read_link(record_path(at)).ok()?;
-    Some(at.ancestors().nth(2)?.join("kubernetes.io~local-volume").join(name.file_name()?))
+    let (plugin, name) = match fs::read_link(record_path(at)) {
+        Ok(name) => ("kubernetes.io~local-volume", name),
+        Err(_) => ("kubernetes.io~nfs", fs::read_link(at.with_extension(NFS_RECORD)).ok()?),
+    };
+    Some(at.ancestors().nth(2)?.join(plugin).join(name.file_name()?))
 }
 
 fn bind(kernel: &dyn Kernel, at: &Path, point: &Path) -> io::Result<()> {
     if kernel.is_mount_point(point)? {
         return Ok(());
     }
-    let source = fs::File::open(at)?;
+    // This needs no read permission, which an NFS server may deny to root.
+    let source = lookup::directory(at)?;
     fs::create_dir_all(point)?;
     kernel.bind(source.as_fd(), point)
 }

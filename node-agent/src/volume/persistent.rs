@@ -204,6 +204,12 @@ async fn provide(
             );
             shared.events(pod).warning("AlreadyMountedVolume", text);
         }
+    } else if matches!(source, Source::Nfs { .. })
+        // The pod's own NFS volumes have their paths in the same directory.
+        && !spec::of(pod).volumes.iter().flatten().any(|own| own.nfs.is_some() && own.name == refs::name(&found))
+    {
+        let record = move || kubelet_layout::record_nfs(&at, &name).map_err(|e| Error::File(at.clone(), e));
+        tokio::task::spawn_blocking(record).await??;
     }
     Ok(source)
 }

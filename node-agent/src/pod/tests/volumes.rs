@@ -200,3 +200,14 @@ async fn downward_api_files_follow_a_resize_but_host_paths_are_checked_once() {
         .await;
     assert!(!flag.exists());
 }
+
+#[tokio::test(start_paused = true)]
+async fn backup_tools_find_an_nfs_volume_under_its_name() {
+    let node = Node::start().await;
+    create_claim(&node, json!({}), json!({"nfs": {"server": "nas", "path": "/x"}})).await;
+    let web = json!({"name": "web", "image": "web:1", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
+    let uid = node.create(json!({"containers": [web], "volumes": volumes})).await.metadata.uid.unwrap();
+    node.wait_for_pod("ready", is_ready).await;
+    assert!(node.dir.path().join(format!("pods/{uid}/volumes/kubernetes.io~nfs/pv")).is_dir());
+}
