@@ -28,12 +28,13 @@ pub trait Kernel: Send + Sync + 'static {
     fn mount_hugetlbfs(&self, path: &Path, page_bytes: u64) -> io::Result<()>;
     /// Mounts an NFS export given as `server:/path`.
     fn mount_nfs(&self, share: &str, options: &[String], path: &Path) -> io::Result<()>;
-    /// Mounts a block device, formatting it first if it is blank.
+    /// Mounts a block device, or bind-mounts a directory. A blank device is formatted first if `may_format` is set.
     fn mount_disk(
         &self,
         device: &Path,
         fs_type: Option<&str>,
         options: &[String],
+        may_format: bool,
         path: &Path,
     ) -> io::Result<()>;
     /// Bind-mounts an open file or directory at `path`. The mount is not recursive, because unmounting its
@@ -84,7 +85,7 @@ impl Kernel for Fake {
         Ok(())
     }
 
-    fn mount_disk(&self, _: &Path, _: Option<&str>, _options: &[String], path: &Path) -> io::Result<()> {
+    fn mount_disk(&self, _: &Path, _: Option<&str>, _: &[String], _: bool, path: &Path) -> io::Result<()> {
         self.mounts.lock().insert(path.to_owned());
         Ok(())
     }

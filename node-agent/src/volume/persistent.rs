@@ -27,6 +27,9 @@ pub const PLUGIN: &str = "persistent-volume-claim";
 /// PersistentVolume annotation: a supplemental group for the pods that use the volume.
 const GROUP: &str = "pv.beta.kubernetes.io/gid";
 
+/// PersistentVolume annotation: the older form of `mountOptions`, which takes precedence.
+const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
+
 /// The storage that backs a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
@@ -50,8 +53,10 @@ pub enum Source {
         path: PathBuf,
         /// The file system of the device.
         fs_type: Option<String>,
-        /// The device's mount options.
+        /// Mount options.
         options: Vec<String>,
+        /// Whether a blank device may be formatted.
+        may_format: bool,
     },
     /// A raw block device on the host.
     Device(PathBuf),
@@ -176,7 +181,10 @@ async fn provide(
         tokio::task::spawn_blocking(move || reserve(&pod_dir, &name)).await??;
     }
     let (copy, ours) = (Box::new(found.clone()), shared.options.volumes_dir());
-    let source = tokio::task::spawn_blocking(move || source(&copy, &ours)).await??;
+    let mut source = tokio::task::spawn_blocking(move || source(&copy, &ours)).await??;
+    if let Source::Local { may_format, .. } = &mut source {
+        *may_format &= !is_claim_read_only(pod, volume);
+    }
     if matches!(source, Source::Directory { .. }) {
         let directory = local::Directory::new(&shared.options.root_dir);
         let open = Box::pin(local::open(
@@ -353,7 +361,11 @@ pub(super) fn uses(pod: &Pod, name: &str) -> (bool, bool) {
 fn source(volume: &PersistentVolume, ours: &Path) -> Result<Source, Error> {
     let spec = volume.spec.clone().unwrap_or_default();
     let is_block = spec.volume_mode.as_deref() == Some("Block");
-    let options = spec.mount_options.unwrap_or_default();
+    let mut options = match volumes::annotation(&volume.metadata, MOUNT_OPTIONS) {
+        Some(text) => text.split(',').map(str::to_owned).collect(),
+        None => spec.mount_options.unwrap_or_default(),
+    };
+    options.retain(|option| !option.is_empty());
     if let Some(local) = spec.local {
         let path = PathBuf::from(local.path);
         if is_block {
@@ -373,7 +385,14 @@ fn source(volume: &PersistentVolume, ours: &Path) -> Result<Source, Error> {
             // Do not use `path`, because a symlink in it can change after the check.
             Source::Directory { path: ours.join(name), size_bytes: Some(size()) }
         } else {
-            Source::Local { path, fs_type: local.fs_type.filter(|name| !name.is_empty()), options }
+            let may_format =
+                !options.iter().flat_map(|option| option.split(',')).any(|option| option == "ro");
+            Source::Local {
+                path,
+                fs_type: local.fs_type.filter(|name| !name.is_empty()),
+                options,
+                may_format,
+            }
         });
     }
     match (spec.host_path, spec.nfs) {
@@ -419,8 +438,12 @@ pub fn set_up(
             apply_ownership(kernel, path, ownership).map_err(failed)?;
             path
         }
-        Source::Local { path, fs_type, options } => {
-            if !fs::metadata(path).is_ok_and(|found| found.file_type().is_block_device()) {
+        Source::Local { path, fs_type, options, may_format } => {
+            // A symlink cannot have mount options.
+            let needs_mount = |found: fs::Metadata| {
+                found.file_type().is_block_device() || found.is_dir() && !options.is_empty()
+            };
+            if !fs::metadata(path).is_ok_and(needs_mount) {
                 return set_up(
                     kernel,
                     at,
@@ -429,7 +452,7 @@ pub fn set_up(
                 );
             }
             create_dir(at, 0o755).map_err(io)?;
-            let mounted = kernel.mount_disk(path, fs_type.as_deref(), options, at);
+            let mounted = kernel.mount_disk(path, fs_type.as_deref(), options, *may_format, at);
             mounted.map_err(|e| Error::Operation("mount", path.clone(), e))?;
             // Unmount the volume if setting its ownership fails. Otherwise the next attempt would treat the
             // mounted volume as set up, and it would keep the wrong ownership.
@@ -494,8 +517,9 @@ mod tests {
         let directory = |path: &str, size_bytes| Ok(Source::Directory { path: path.into(), size_bytes });
         let ours_of_1_kib = json!({"capacity": {"storage": "1Ki"}, "local": {"path": "/data/volumes/v"}});
         assert_eq!(of(ours_of_1_kib), directory("/data/volumes/v", Some(1024)));
-        let local =
-            |path: &str, fs_type| Ok(Source::Local { path: path.into(), fs_type, options: Vec::new() });
+        let local = |path: &str, fs_type| {
+            Ok(Source::Local { path: path.into(), fs_type, options: Vec::new(), may_format: true })
+        };
         assert_eq!(of(json!({"local": {"path": "/data/volumes/w"}})), local("/data/volumes/w", None));
         let disk = json!({"local": {"path": "/dev/sdb", "fsType": "xfs"}});
         assert_eq!(of(disk), local("/dev/sdb", Some("xfs".into())));
@@ -651,5 +675,18 @@ mod tests {
         assert!(!is_free("two", "pv"));
         fs::remove_dir_all(dir.path().join("one/volumes")).unwrap();
         assert!(is_free("two", "pv"));
+    }
+
+    #[test]
+    fn a_local_volume_follows_its_mount_options() {
+        let (dir, kernel) = (tempfile::tempdir().unwrap(), Fake::default());
+        let mut volume = volume(json!({"mountOptions": ["sync"], "local": {"path": dir.path()}}));
+        volume.metadata.annotations = Some([(MOUNT_OPTIONS.into(), "ro,,noatime".into())].into());
+        let found = source(&volume, Path::new("/data/volumes")).unwrap();
+        let (path, options) = (dir.path().to_owned(), vec!["ro".to_owned(), "noatime".to_owned()]);
+        assert_eq!(found, Source::Local { path, fs_type: None, options, may_format: false });
+        let at = dir.path().join("pod/data");
+        set_up(&kernel, &at, &found, None).unwrap();
+        assert!(kernel.is_mount_point(&at).unwrap());
     }
 }

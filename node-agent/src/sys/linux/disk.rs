@@ -1,4 +1,4 @@
-//! Formats and mounts block devices with the host's `blkid`, `mkfs` and `mount`.
+//! Formats and mounts block devices with the host's `blkid`, `mkfs`, `fsck` and `mount`.
 
 use std::{
     io,
@@ -12,17 +12,32 @@ use parking_lot::Mutex;
 const DEFAULT_FILE_SYSTEM: &str = "ext4";
 /// The exit code of `blkid` when it has found no signature.
 const NOTHING_FOUND: i32 = 2;
+/// The exit code of `fsck` when it has left errors in the file system.
+const ERRORS_LEFT: i32 = 4;
 
 /// Serializes formatting, so that two pods sharing a volume cannot both format it.
 static FORMATTING: Mutex<()> = Mutex::new(());
 
-/// Mounts a device. Formats it first if it has no filesystem, partition table or other signature.
-pub(super) fn mount(device: &Path, fs_type: Option<&str>, options: &[String], at: &Path) -> io::Result<()> {
-    {
-        let _alone = FORMATTING.lock();
+/// Mounts a device. Formats it first if it has no filesystem, partition table or other signature, and
+/// checks it, unless `may_format` forbids writes. A directory is bind-mounted.
+pub(super) fn mount(
+    device: &Path,
+    fs_type: Option<&str>,
+    options: &[String],
+    may_format: bool,
+    at: &Path,
+) -> io::Result<()> {
+    if device.is_dir() {
+        let options: Vec<String> = options.iter().cloned().chain(["bind".to_owned()]).collect();
+        return run_command(&mut mount_command("none", &options, device, at));
+    }
+    if may_format {
+        let alone = FORMATTING.lock();
         if is_blank(device)? {
             format(device, fs_type.unwrap_or(DEFAULT_FILE_SYSTEM))?;
         }
+        drop(alone);
+        repair(device)?;
     }
     run_command(&mut mount_command(fs_type.unwrap_or("auto"), options, device, at))
 }
@@ -57,6 +72,18 @@ fn format(device: &Path, fs_type: &str) -> io::Result<()> {
     run_command(mkfs.arg(device))
 }
 
+/// Makes the repairs that are safe without an operator, unless the device is mounted. Fails only if the file
+/// system has other errors, so that a host without `fsck` can still mount it.
+fn repair(device: &Path) -> io::Result<()> {
+    match run(Command::new("fsck").args(["-M", "-a"]).arg(device)) {
+        Ok(done) if done.status.code() == Some(ERRORS_LEFT) => {
+            let report = String::from_utf8_lossy(&done.stdout);
+            Err(io::Error::other(format!("fsck found errors that it cannot correct: {}", report.trim())))
+        }
+        _ => Ok(()),
+    }
+}
+
 fn run(command: &mut Command) -> io::Result<Output> {
     let program = command.get_program().to_string_lossy().into_owned();
     command.output().map_err(|error| io::Error::new(error.kind(), format!("running {program}: {error}")))
@@ -88,11 +115,16 @@ mod tests {
         }
         let unmount = || rustix::mount::unmount(&at, rustix::mount::UnmountFlags::empty()).unwrap();
         let options = ["loop".to_owned()];
-        mount(&disk, None, &options, &at).unwrap();
+        mount(&disk, None, &options, false, &at).unwrap_err();
+        assert!(is_blank(&disk).unwrap());
+        mount(&disk, None, &options, true, &at).unwrap();
         std::fs::write(at.join("row"), "data").unwrap();
         unmount();
-        mount(&disk, Some("xfs"), &options, &at).unwrap_err();
-        mount(&disk, None, &options, &at).unwrap();
+        run_command(Command::new("tune2fs").args(["-E", "force_fsck"]).arg(&disk)).unwrap();
+        mount(&disk, Some("xfs"), &options, true, &at).unwrap_err();
+        let state = run(Command::new("tune2fs").arg("-l").arg(&disk)).unwrap().stdout;
+        assert!(!String::from_utf8_lossy(&state).contains("with errors"));
+        mount(&disk, None, &options, true, &at).unwrap();
         let row = std::fs::read_to_string(at.join("row"));
         unmount();
         assert_eq!(row.unwrap(), "data");

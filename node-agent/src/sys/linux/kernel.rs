@@ -48,9 +48,10 @@ impl Kernel for Linux {
         device: &Path,
         fs_type: Option<&str>,
         options: &[String],
+        may_format: bool,
         path: &Path,
     ) -> io::Result<()> {
-        super::disk::mount(device, fs_type, options, path)
+        super::disk::mount(device, fs_type, options, may_format, path)
     }
 
     fn bind(&self, open: BorrowedFd<'_>, path: &Path) -> io::Result<()> {

@@ -174,7 +174,8 @@ fused! { Kernel
         write mount_tmpfs(path: &Path, tmpfs: Tmpfs) -> io::Result<()>;
         write mount_hugetlbfs(path: &Path, page_bytes: u64) -> io::Result<()>;
         write mount_nfs(share: &str, options: &[String], path: &Path) -> io::Result<()>;
-        write mount_disk(device: &Path, fs: Option<&str>, options: &[String], path: &Path) -> io::Result<()>;
+        write mount_disk(device: &Path, fs: Option<&str>, options: &[String], format: bool, path: &Path)
+            -> io::Result<()>;
         write bind(open: BorrowedFd<'_>, path: &Path) -> io::Result<()>;
         write unmount(path: &Path) -> io::Result<()>;
         write own_by_group(path: &Path, group: u32, read_only: bool) -> io::Result<()>;
