@@ -181,6 +181,9 @@ pub const ATTACH_WAIT: Duration = Duration::from_secs(123);
 pub const DRIVER_PERIOD_CHECK: Duration = Duration::from_secs(10);
 /// Backoff after a failure to unstage a CSI volume, as upstream.
 pub const UNSTAGE_RETRY: Policy = Policy::exact(Duration::from_millis(500), Duration::from_secs(122));
+/// Time after which an unmount is forced, so that an unreachable file server cannot block a pod's deletion.
+/// Matches the kubelet's timeout for NFS.
+pub const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval for expanding CSI volumes and collecting their usage.
 pub const VOLUME_UPKEEP: Duration = Duration::from_secs(60);
 /// Maximum CSI volumes that are expanded or measured concurrently. A hung driver delays other drivers

@@ -4,6 +4,7 @@ use std::{
     io,
     os::fd::{AsRawFd, BorrowedFd},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use rustix::{
@@ -12,7 +13,10 @@ use rustix::{
     mount::{MountFlags, UnmountFlags},
 };
 
-use crate::sys::{Kernel, cgroup, kernel::Tmpfs};
+use crate::{
+    limits,
+    sys::{Kernel, cgroup, kernel::Tmpfs},
+};
 
 /// The [`Kernel`] implementation that makes real system calls.
 #[derive(Debug, Default)]
@@ -60,10 +64,20 @@ impl Kernel for Linux {
     }
 
     fn unmount(&self, path: &Path) -> io::Result<()> {
-        match rustix::mount::unmount(path, UnmountFlags::NOFOLLOW) {
-            Err(rustix::io::Errno::BUSY) => {
-                Ok(rustix::mount::unmount(path, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH)?)
-            }
+        let own = path.to_owned();
+        let gentle = move || match rustix::mount::unmount(&own, UnmountFlags::NOFOLLOW) {
+            Err(Errno::BUSY) => rustix::mount::unmount(&own, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH),
+            done => done,
+        };
+        if let Some(done) = within(limits::UNMOUNT_TIMEOUT, gentle)? {
+            return Ok(done?);
+        }
+        match rustix::mount::unmount(
+            path,
+            UnmountFlags::NOFOLLOW | UnmountFlags::DETACH | UnmountFlags::FORCE,
+        ) {
+            // The first call has detached the mount, and only waits for its writes.
+            Err(Errno::INVAL | Errno::NOENT) => Ok(()),
             done => Ok(done?),
         }
     }
@@ -103,6 +117,17 @@ impl Kernel for Linux {
     }
 }
 
+/// Runs a system call that may hang on an unreachable file server. After the timeout, returns `None` and leaves
+/// the call running.
+fn within<T: Send + 'static>(
+    timeout: Duration,
+    call: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<Option<T>> {
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+    std::thread::Builder::new().name("unmount".into()).spawn(move || sender.send(call()).is_ok())?;
+    Ok(receiver.recv_timeout(timeout).ok())
+}
+
 impl Tmpfs {
     /// Formats the options for `mount`.
     fn options(self) -> String {
@@ -139,5 +164,11 @@ mod tests {
         let table = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
         Linux.unmount(&at).unwrap();
         assert!(table.lines().any(|line| line.contains(at.to_str().unwrap()) && line.contains("noswap")));
+    }
+
+    #[test]
+    fn a_hung_call_is_abandoned() {
+        let (_release, hang) = std::sync::mpsc::sync_channel::<()>(0);
+        assert_eq!(within(Duration::from_millis(1), move || hang.recv().is_ok()).unwrap(), None);
     }
 }
