@@ -158,10 +158,19 @@ impl Host for Local {
         let mut outcome = Ok(());
         for work in works {
             let plugin = volume::plugin_name(&work.0);
+            let (name, is_slow) = (work.0.name.clone(), work.1.may_change_ownership(pod));
             let one =
                 volume::set_up(Arc::clone(&shared.kernel), Arc::clone(pod), pod_dir.clone(), vec![work], now);
-            let one = shared.measurements.storage_operation("volume_mount", plugin, one).await;
-            outcome = outcome.and(one);
+            let one = shared.measurements.storage_operation("volume_mount", plugin, one);
+            let warn = || {
+                let text = format!(
+                    "Setting volume ownership for {name} is taking longer than expected, consider using \
+                     fsGroupChangePolicy OnRootMismatch"
+                );
+                shared.events(pod).warning("VolumePermissionChangeInProgress", text);
+            };
+            let one = Box::pin(one);
+            outcome = outcome.and(if is_slow { volume::with_warnings(one, warn).await } else { one.await });
         }
         outcome
     }

@@ -184,6 +184,10 @@ pub const UNSTAGE_RETRY: Policy = Policy::exact(Duration::from_millis(500), Dura
 /// Time after which an unmount is forced, so that an unreachable file server cannot block a pod's deletion.
 /// Matches the kubelet's timeout for NFS.
 pub const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time after which a change of a volume's ownership is reported as slow, as upstream.
+pub const OWNERSHIP_WARNING: Duration = Duration::from_secs(30);
+/// Interval between later reports of a slow change of ownership, as upstream.
+pub const OWNERSHIP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval for expanding CSI volumes and collecting their usage.
 pub const VOLUME_UPKEEP: Duration = Duration::from_secs(60);
 /// Maximum CSI volumes that are expanded or measured concurrently. A hung driver delays other drivers

@@ -36,7 +36,7 @@ use self::{
 };
 use crate::{
     env::Facts,
-    resources,
+    limits, resources,
     shared::Shared,
     spec,
     sys::{Kernel, kernel::Tmpfs, tree},
@@ -86,6 +86,14 @@ pub enum Work {
     },
     /// Data that outlives the pod.
     Persistent(Source),
+}
+
+impl Work {
+    /// Whether the setup may apply the pod's `fsGroup` to any number of files.
+    pub(crate) fn may_change_ownership(&self, pod: &Pod) -> bool {
+        matches!(self, Self::Persistent(Source::Directory { .. } | Source::Local { .. }))
+            && spec::fs_group(pod).is_some()
+    }
 }
 
 /// The storage for a volume's generated files.
@@ -259,6 +267,18 @@ pub async fn set_up(
     };
     let crashed = |_| Failure::new("", Error::Interrupted);
     tokio::task::spawn_blocking(all).await.map_err(crashed)?
+}
+
+/// Awaits a change of ownership, and calls `warn` periodically while it is slow.
+pub(crate) async fn with_warnings<T>(mut work: impl Future<Output = T> + Unpin, warn: impl Fn()) -> T {
+    let mut patience = limits::OWNERSHIP_WARNING;
+    loop {
+        if let Ok(done) = tokio::time::timeout(patience, &mut work).await {
+            return done;
+        }
+        warn();
+        patience = limits::OWNERSHIP_WARNING_INTERVAL;
+    }
 }
 
 fn set_up_one(
@@ -492,6 +512,15 @@ mod tests {
             let ownership = Ownership { group, only_on_mismatch: false };
             set_up_one(&kernel, &at, &work, (Some(group), Some(ownership)), Timestamp::UNIX_EPOCH).unwrap();
             assert_eq!(kernel.groups.lock()[dir.path()], 1);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_changes_of_ownership_are_reported() {
+        for (seconds, expected) in [(29, 0), (31, 1), (91, 2)] {
+            let (count, time) = (std::cell::Cell::new(0), std::time::Duration::from_secs(seconds));
+            with_warnings(Box::pin(tokio::time::sleep(time)), || count.set(count.get() + 1)).await;
+            assert_eq!(count.get(), expected, "{seconds}");
         }
     }
 }
