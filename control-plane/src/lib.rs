@@ -86,8 +86,8 @@ mod tests;
 #[cfg(all(feature = "node", target_os = "linux"))]
 pub mod agent {
     pub use node::{
-        Agent, CpuManagerPolicy, CrashLoopBackOff, Encapsulation, Error, MemorySwap, Options, SwapBehavior,
-        clean_up, join, run_subprocess,
+        Agent, CpuManagerPolicy, CrashLoopBackOff, Encapsulation, Error, ImageVerificationPolicy, MemorySwap,
+        Options, SwapBehavior, clean_up, join, run_subprocess,
     };
 }
 

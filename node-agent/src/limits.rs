@@ -329,9 +329,9 @@ pub const IMAGE_GC: Duration = Duration::from_secs(5 * 60);
 /// Minimum age of an image before it can be collected. Matches upstream's `imageMinimumGCAge`.
 pub const IMAGE_AGE_MIN: Duration = Duration::from_secs(2 * 60);
 /// Image filesystem usage, in percent, that triggers garbage collection, as upstream.
-pub const IMAGE_DISK_PERCENT_HIGH: u64 = 85;
+pub const IMAGE_DISK_PERCENT_HIGH: u8 = 85;
 /// Image filesystem usage, in percent, at which garbage collection stops, as upstream.
-pub const IMAGE_DISK_PERCENT_LOW: u64 = 80;
+pub const IMAGE_DISK_PERCENT_LOW: u8 = 80;
 /// Maximum images listed in Node status, as upstream.
 pub const NODE_IMAGES_MAX: usize = 50;
 /// Minimum age of the last Node status before a change to its images alone is written. Images affect only a

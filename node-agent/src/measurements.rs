@@ -65,6 +65,13 @@ pub const EVICTIONS: Metric = Metric {
     labels: &["eviction_signal"],
     buckets: &[],
 };
+/// Removed images, by `age` or `space`.
+pub const IMAGES_COLLECTED: Metric = Metric {
+    name: "kubelet_image_garbage_collected_total",
+    help: "Unused images that were removed.",
+    labels: &["reason"],
+    buckets: &[],
+};
 const RUNTIME_CALLS: Metric = Metric {
     name: "kubelet_runtime_operations_total",
     help: "Calls to the container runtime.",

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{Pod, Taint};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Error, cpu,
+    Error, ImageGc, ImagePulls, LogRotation, cpu,
     eviction::{self, signal::Threshold, soft::SoftThresholds},
     limits, spec,
     sys::Facts,
@@ -115,6 +115,12 @@ pub struct Options {
     pub local_volume_trash_seconds: u64,
     /// Whether containers may use swap.
     pub memory_swap: MemorySwap,
+    /// When unused images are removed.
+    pub image_gc: ImageGc,
+    /// Limits on image pulls, and on the use of pulled images.
+    pub image_pulls: ImagePulls,
+    /// When container logs are rotated.
+    pub log_rotation: LogRotation,
     /// Path of the `CredentialProviderConfig` file, which configures registry credential providers.
     pub image_credential_provider_config: Option<PathBuf>,
     /// Directory of the credential provider binaries.
@@ -223,6 +229,9 @@ impl Default for Options {
             single_process_oom_kill: false,
             local_volume_trash_seconds: limits::TRASH_SECONDS,
             memory_swap: MemorySwap::default(),
+            image_gc: ImageGc::default(),
+            image_pulls: ImagePulls::default(),
+            log_rotation: LogRotation::default(),
             image_credential_provider_config: None,
             image_credential_provider_bin_dir: None,
             shutdown_grace_period: Duration::ZERO,
@@ -280,6 +289,8 @@ impl Options {
         if let Some(pattern) = self.allowed_unsafe_sysctls.iter().find(|pattern| !is_namespaced(pattern)) {
             return fault(&format!("allowedUnsafeSysctls: {pattern:?} is not known to be namespaced"));
         }
+        self.image_gc.validate()?;
+        self.image_pulls.validate()?;
         eviction::signal::minimum_reclaims(&self.eviction_minimum_reclaim)?;
         SoftThresholds::parse(&self.eviction_soft, &self.eviction_soft_grace_period)?;
         Threshold::parse(&self.eviction_hard).map(|_| ())

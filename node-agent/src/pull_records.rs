@@ -1,5 +1,5 @@
-//! Access control for images on the node. Equivalent to the kubelet's `KubeletEnsureSecretPulledImages` with
-//! the `NeverVerifyPreloadedImages` policy.
+//! Access control for images on the node. Equivalent to the kubelet's `KubeletEnsureSecretPulledImages`. The
+//! table shows the default policy, `NeverVerifyPreloadedImages`.
 //!
 //! | image origin | pods that may use it without a new pull |
 //! |---|---|
@@ -120,6 +120,26 @@ impl PullRecords {
         image.pinned || is_nameless || known.iter().any(|other| state.allows(other, &image.id, &[]))
     }
 
+    /// Whether a recorded pull, as opposed to preloading, gives a pod with `proofs` access to `image`. A match
+    /// extends to all of `proofs`, so that access survives when a Secret is copied and then rotated, or the
+    /// reverse.
+    pub async fn verify(&self, name: &Reference, image: &v1::Image, proofs: &[String]) -> bool {
+        let has_changed = {
+            let mut state = self.0.state.lock();
+            let access = state.images.get_mut(&image.id).and_then(|names| names.get_mut(&name.name()));
+            let Some(access) = access.filter(|access| access.admits(proofs)) else { return false };
+            let (count, room) =
+                (access.proofs.len(), limits::PULL_PROOFS_MAX.saturating_sub(access.proofs.len()));
+            let new: Vec<_> = proofs.iter().filter(|proof| !access.proofs.contains(proof)).cloned().collect();
+            access.proofs.extend(new.into_iter().take(room));
+            access.proofs.len() > count
+        };
+        if has_changed {
+            self.save_or_warn().await;
+        }
+        true
+    }
+
     /// Persists a pull intent, given the images currently present. On error, the caller must not pull.
     pub async fn begin(&self, name: &Reference, present: &[v1::Image]) -> io::Result<Pull> {
         let repository = name.name();
@@ -211,10 +231,16 @@ impl Drop for Pull {
     }
 }
 
+impl Access {
+    fn admits(&self, proofs: &[String]) -> bool {
+        self.everyone || proofs.iter().any(|proof| self.proofs.contains(proof))
+    }
+}
+
 impl State {
     fn allows(&self, repository: &str, id: &str, proofs: &[String]) -> bool {
         match self.images.get(id).and_then(|repositories| repositories.get(repository)) {
-            Some(access) => access.everyone || proofs.iter().any(|proof| access.proofs.contains(proof)),
+            Some(access) => access.admits(proofs),
             None => {
                 !self.is_incomplete
                     && self.intents.get(repository).is_none_or(|intent| intent.before.contains(id))
@@ -298,6 +324,22 @@ mod tests {
             !PullRecords::load(dir.path()).allows(&name("r.io/a:1"), &all[1], &[]),
             "lost records open nothing"
         );
+    }
+
+    #[tokio::test]
+    async fn access_follows_a_secret_that_is_copied_and_rotated() {
+        let dir = tempfile::tempdir().unwrap();
+        let (private, requested) = (image("private", "r.io/a:1"), name("r.io/a:1"));
+        let records = PullRecords::load(dir.path());
+        assert!(!records.verify(&requested, &private, &[]).await, "preloading is not a pull");
+        let pull = records.begin(&requested, &[]).await.unwrap();
+        pull.grant(&private.id, &["original".to_owned(), "old".to_owned()]);
+        pull.end(std::slice::from_ref(&private)).await;
+        for (proofs, expected) in [(["copy", "new"], false), (["copy", "old"], true), (["copy", "new"], true)]
+        {
+            let restarted = PullRecords::load(dir.path());
+            assert_eq!(restarted.verify(&requested, &private, &proofs.map(str::to_owned)).await, expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]

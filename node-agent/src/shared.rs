@@ -8,16 +8,16 @@ use k8s_openapi::api::{
     core::v1::{Node, Pod, Service},
     node::v1::RuntimeClass,
 };
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Semaphore, watch};
 
 use crate::{
     cpu, credential_provider, cri, csi, device, dra,
     env::field::Allocatable,
     events::Events,
+    gc::images::Ledger,
     host::Host,
-    keyed_mutex::KeyedMutex,
-    limits, manifest,
+    manifest,
     measurements::Measurements,
     options::Options,
     pod::{
@@ -27,6 +27,7 @@ use crate::{
         terminations::Terminations,
     },
     probe::{Counts, Pauses},
+    pull_queue::PullQueue,
     pull_records::PullRecords,
     references::References,
     sys::{Clock, Facts, Kernel, Pressure},
@@ -106,8 +107,10 @@ pub struct Shared {
     pub cpus: cpu::Cpus,
     /// Plugins that get credentials for registries.
     pub credential_providers: credential_provider::Providers,
-    /// Limits concurrent pulls per pod, and per namespace and registry.
-    pub pulls: KeyedMutex<String, { limits::PULLS_MAX }>,
+    /// Limits the concurrency and the rate of pulls.
+    pub pulls: PullQueue,
+    /// When each image was first seen and last used.
+    pub image_ledger: Mutex<Ledger>,
     /// Access control for pulled images.
     pub pull_records: PullRecords,
     /// Limits concurrent probes.

@@ -6,6 +6,7 @@
 mod agent;
 mod data_format;
 mod dns_process;
+mod image_settings;
 mod ingress_proxy;
 mod join;
 mod kubelet;
@@ -26,6 +27,6 @@ pub use data_format::check_data_format;
 pub use join::{join, last_options, leave, prepare};
 pub use kubelet::CrashLoopBackOff;
 pub use network::pod::Encapsulation;
-pub use node_agent::{MemorySwap, SwapBehavior, cpu::Policy as CpuManagerPolicy};
+pub use node_agent::{ImageVerificationPolicy, MemorySwap, SwapBehavior, cpu::Policy as CpuManagerPolicy};
 pub use options::Options;
 pub use subprocess::run_subprocess;

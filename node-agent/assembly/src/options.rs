@@ -20,7 +20,7 @@ use operations::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, kubelet::CrashLoopBackOff, registration, resolver::resolv_conf};
+use crate::{Error, image_settings, kubelet::CrashLoopBackOff, registration, resolver::resolv_conf};
 
 /// Options of an [`Agent`](crate::Agent).
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -218,7 +218,43 @@ pub struct Options {
     pub local_volume_trash_s: u64,
     /// Whether containers may use swap.
     pub memory_swap: node_agent::MemorySwap,
-    /// A `CredentialProviderConfig` file, which names the image credential providers.
+    /// Image filesystem usage, in percent, at which unused images are removed; 100 disables this. Default: 85.
+    #[serde(rename = "imageGCHighThresholdPercent", skip_serializing_if = "Option::is_none")]
+    pub image_gc_high_threshold_percent: Option<u8>,
+    /// Image filesystem usage, in percent, at which the removal of images stops. Default: 80.
+    #[serde(rename = "imageGCLowThresholdPercent", skip_serializing_if = "Option::is_none")]
+    pub image_gc_low_threshold_percent: Option<u8>,
+    /// How long a new image is exempt from removal. Default: 2m, but no time under disk pressure.
+    #[serde(rename = "imageMinimumGCAge", skip_serializing_if = "Option::is_none")]
+    pub image_minimum_gc_age: Option<String>,
+    /// How long an image may stay unused, such as `168h`. Default: no limit.
+    #[serde(rename = "imageMaximumGCAge", skip_serializing_if = "Option::is_none")]
+    pub image_maximum_gc_age: Option<String>,
+    /// Whether to pull one image at a time. Default: four at a time per namespace and registry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serialize_image_pulls: Option<bool>,
+    /// Maximum number of concurrent image pulls on the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_parallel_image_pulls: Option<u32>,
+    /// Image pulls that may start per second; 0 for no limit. Default: 5 with `registryBurst`, otherwise 0.
+    #[serde(rename = "registryPullQPS", skip_serializing_if = "Option::is_none")]
+    pub registry_pull_qps: Option<u32>,
+    /// Image pulls that may start at once in spite of `registryPullQPS`. Default: 10.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub registry_burst: Option<u32>,
+    /// Which images on the node a pod may use without credentials. Default: `NeverVerifyPreloadedImages`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_pull_credentials_verification_policy: Option<node_agent::ImageVerificationPolicy>,
+    /// Images that the policy `NeverVerifyAllowlistedImages` exempts, such as `registry.example/team/*`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub preloaded_images_verification_allowlist: Vec<String>,
+    /// Size at which a container log is rotated; a negative size disables rotation. Default: 10Mi.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub container_log_max_size: Option<String>,
+    /// Maximum number of log files per container. Default: 5.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub container_log_max_files: Option<usize>,
+    /// A `CredentialProviderConfig` file or directory, which names the image credential providers.
     pub image_credential_provider_config: Option<PathBuf>,
     /// Directory of the credential providers' binaries.
     pub image_credential_provider_bin_dir: Option<PathBuf>,
@@ -310,6 +346,18 @@ impl Default for Options {
             single_process_oom_kill: false,
             local_volume_trash_s: node_agent::limits::TRASH_SECONDS,
             memory_swap: node_agent::MemorySwap::default(),
+            image_gc_high_threshold_percent: None,
+            image_gc_low_threshold_percent: None,
+            image_minimum_gc_age: None,
+            image_maximum_gc_age: None,
+            serialize_image_pulls: None,
+            max_parallel_image_pulls: None,
+            registry_pull_qps: None,
+            registry_burst: None,
+            image_pull_credentials_verification_policy: None,
+            preloaded_images_verification_allowlist: Vec::new(),
+            container_log_max_size: None,
+            container_log_max_files: None,
             image_credential_provider_config: None,
             image_credential_provider_bin_dir: None,
             shutdown_grace_period: None,
@@ -368,6 +416,9 @@ impl Options {
         if self.logs_otlp_url.is_some() || self.logs_elasticsearch_url.is_some() {
             return refuse("forwarding logs needs the feature pod-logs");
         }
+        image_settings::garbage_collection(self)?;
+        image_settings::pulls(self)?;
+        image_settings::log_rotation(self)?;
         for (key, value) in &self.node_labels {
             registration::check_label(key, value)?;
         }
@@ -519,6 +570,9 @@ impl Options {
             single_process_oom_kill: self.single_process_oom_kill,
             local_volume_trash_seconds: self.local_volume_trash_s,
             memory_swap: self.memory_swap,
+            image_gc: image_settings::garbage_collection(self).unwrap_or_default(),
+            image_pulls: image_settings::pulls(self).unwrap_or_default(),
+            log_rotation: image_settings::log_rotation(self).unwrap_or_default(),
             image_credential_provider_config: self.image_credential_provider_config.clone(),
             image_credential_provider_bin_dir: self.image_credential_provider_bin_dir.clone(),
             cgroup_root: format!("/kontiki-{}/pods", self.instance()),

@@ -12,6 +12,7 @@ use std::{
 use client::Informer;
 use jiff::{Timestamp, civil::DateTime, tz::Offset};
 use k8s_openapi::api::core::v1::Pod;
+use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
@@ -25,6 +26,21 @@ use crate::{
 
 /// The extension of a rotated log, as the kubelet writes it.
 const ROTATED: &str = "%Y%m%d-%H%M%S";
+
+/// When container logs are rotated, and how many files are kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogRotation {
+    /// The size at which a log is rotated. `None` disables rotation.
+    pub bytes_max: Option<u64>,
+    /// The number of files per container instance, including the current one.
+    pub files_max: usize,
+}
+
+impl Default for LogRotation {
+    fn default() -> Self {
+        Self { bytes_max: Some(limits::LOG_BYTES_MAX), files_max: limits::LOG_FILES_MAX }
+    }
+}
 
 /// Periodically rotates the logs of running containers until shutdown.
 pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: CancellationToken) {
@@ -48,14 +64,19 @@ async fn check(shared: &Shared) -> cri::Result<()> {
     if let Err(error) = log_links::reconcile(&links_dir, links, &containers) {
         warn!(%error, "cannot update container log symlinks");
     }
+    let LogRotation { bytes_max: Some(bytes_max), files_max } = shared.options.log_rotation else {
+        return Ok(());
+    };
     for container in containers {
         if container.state != v1::ContainerState::ContainerRunning as i32 {
             continue;
         }
-        let path = PathBuf::from(shared.runtime.container_status(&container.id).await?.log_path);
+        // The container may have been removed since it was listed.
+        let Ok(status) = shared.runtime.container_status(&container.id).await else { continue };
+        let path = PathBuf::from(status.log_path);
         let now = shared.clock.now();
         let subject = path.clone();
-        let moved = tokio::task::spawn_blocking(move || rotate(&subject, now, limits::LOG_BYTES_MAX)).await;
+        let moved = tokio::task::spawn_blocking(move || rotate(&subject, now, bytes_max, files_max)).await;
         match moved {
             Ok(Ok(false)) => {}
             Ok(Ok(true)) => {
@@ -77,7 +98,7 @@ async fn check(shared: &Shared) -> cri::Result<()> {
 
 /// Rotates a log that has reached `bytes_max` and removes the oldest rotated files. Returns whether the
 /// runtime must reopen the log, which is also the case after an interrupted rotation or a manual deletion.
-fn rotate(path: &Path, now: Timestamp, bytes_max: u64) -> io::Result<bool> {
+fn rotate(path: &Path, now: Timestamp, bytes_max: u64, files_max: usize) -> io::Result<bool> {
     let length = match fs::metadata(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(path.is_absolute()),
         other => other?.len(),
@@ -90,7 +111,7 @@ fn rotate(path: &Path, now: Timestamp, bytes_max: u64) -> io::Result<bool> {
     let newest = old.last().and_then(|file| DateTime::strptime(ROTATED, file.extension()?.to_str()?).ok());
     let newest = newest.and_then(|time| Offset::UTC.to_timestamp(time).ok());
     let now = newest.map_or(now, |newest| now.max(after(newest, Duration::from_secs(1))));
-    let excess = (old.len() + 2).saturating_sub(limits::LOG_FILES_MAX);
+    let excess = (old.len() + 2).saturating_sub(files_max);
     for file in old.drain(..excess.min(old.len())) {
         fs::remove_file(file)?;
     }
@@ -128,25 +149,25 @@ pub(crate) fn rotated_files(path: &Path) -> io::Result<Vec<PathBuf>> {
 mod tests {
     use std::{fs, time::Duration};
 
-    use super::{Timestamp, limits, rotate, rotated_files};
+    use super::{Timestamp, rotate, rotated_files};
     use crate::sys::clock::after;
 
     #[test]
     fn large_logs_are_rotated_and_the_oldest_removed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
-        assert!(rotate(&path, Timestamp::UNIX_EPOCH, 4).unwrap(), "a missing log is reopened");
+        assert!(rotate(&path, Timestamp::UNIX_EPOCH, 4, 3).unwrap(), "a missing log is reopened");
         fs::write(&path, "").unwrap();
-        assert!(!rotate(&path, Timestamp::UNIX_EPOCH, 4).unwrap());
+        assert!(!rotate(&path, Timestamp::UNIX_EPOCH, 4, 3).unwrap());
         for second in 0..10 {
             fs::write(&path, "long enough").unwrap();
-            assert!(rotate(&path, after(Timestamp::UNIX_EPOCH, Duration::from_secs(second)), 4).unwrap());
+            assert!(rotate(&path, after(Timestamp::UNIX_EPOCH, Duration::from_secs(second)), 4, 3).unwrap());
         }
         let left = rotated_files(&path).unwrap();
-        assert_eq!(left.len() + 1, limits::LOG_FILES_MAX);
+        assert_eq!(left.len() + 1, 3);
         assert!(left.iter().any(|p| p.to_string_lossy().ends_with("000009")));
         fs::write(&path, "after the clock was set back").unwrap();
-        assert!(rotate(&path, Timestamp::UNIX_EPOCH, 4).unwrap());
+        assert!(rotate(&path, Timestamp::UNIX_EPOCH, 4, 3).unwrap());
         assert!(dir.path().join("0.log.19700101-000010").exists());
     }
 }

@@ -40,6 +40,8 @@ pub enum ConfigError {
 /// Why an image was not pulled: an `ErrImagePull`.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PullError {
+    #[error("pull QPS exceeded")]
+    Rate,
     #[error("record the pull")]
     Record(#[source] io::Error),
     #[error("image {0:?} is missing after a successful pull")]

@@ -15,6 +15,7 @@ use super::{
     start::{Failure, Start, image_spec},
 };
 use crate::{
+    ImageVerificationPolicy,
     cri::{self, PullProgress, Reference, v1},
     env::Sources,
     limits, spec,
@@ -54,7 +55,7 @@ impl Start {
         // absent, because the backoff would otherwise end immediately.
         let missing_image = (policy != Policy::Always && present.is_none()).then(|| name.clone());
         if let Some(image) = present.filter(|_| policy != Policy::Always)
-            && self.may_use(&reference, &image).await
+            && self.may_use(requested, &reference, &image).await
         {
             let text = format!(
                 "Container image {requested:?} already present on machine and can be accessed by the pod"
@@ -80,14 +81,21 @@ impl Start {
         })
     }
 
-    async fn may_use(&self, reference: &Reference, image: &v1::Image) -> bool {
-        let records = &self.shared.pull_records;
-        if records.allows(reference, image, &[]) {
+    async fn may_use(&self, requested: &str, reference: &Reference, image: &v1::Image) -> bool {
+        let (options, records) = (&self.shared.options.image_pulls, &self.shared.pull_records);
+        let trusts_preloaded = options.verification == ImageVerificationPolicy::NeverVerifyPreloadedImages;
+        if options.is_exempt(requested)
+            || (trusts_preloaded && records.allows(reference, image, &[]))
+            || records.verify(reference, image, &[]).await
+        {
             return true;
         }
-        let proofs: Vec<String> =
-            self.own_credentials(reference).await.into_iter().flat_map(|it| it.proofs).collect();
-        records.allows(reference, image, &proofs)
+        for credentials in self.own_credentials(reference).await {
+            if records.verify(reference, image, &credentials.proofs).await {
+                return true;
+            }
+        }
+        false
     }
 
     /// Records a warning if the pod names image pull Secrets that do not exist.
@@ -123,11 +131,9 @@ impl Start {
     ) -> Result<v1::Image, PullError> {
         events.container(&self.name, "Pulling", format!("Pulling image {requested:?}"));
         let waiting = self.shared.clock.now();
-        // A pull queues only behind other pulls for the same pod, or from the same namespace to the same
-        // registry.
-        let _of_pod = self.shared.pulls.lock(spec::uid(&self.pod).to_owned()).await;
-        let _of_registry =
-            self.shared.pulls.lock(format!("{}/{}", spec::namespace(&self.pod), reference.registry)).await;
+        let (uid, namespace) = (spec::uid(&self.pod), spec::namespace(&self.pod));
+        let _turn =
+            self.shared.pulls.enter(uid, namespace, &reference.registry).await.ok_or(PullError::Rate)?;
         let begun = self.shared.clock.now();
         let image = tokio::select! {
             biased;

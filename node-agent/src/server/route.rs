@@ -163,16 +163,25 @@ impl Routes {
 
     fn configz(&self) -> Response<Body> {
         let options = &self.shared.options;
+        let log_size = options.log_rotation.bytes_max.and_then(|bytes| i64::try_from(bytes).ok());
+        let log_size = api::quantity::Quantity::from_bytes(log_size.unwrap_or(-1));
         json_response(&json!({"kubeletconfig": {
             "kind": "KubeletConfiguration",
             "apiVersion": "kubelet.config.k8s.io/v1beta1",
             "clusterDomain": options.cluster_domain,
             "clusterDNS": options.cluster_dns,
             "maxPods": options.pods_max,
-            "containerLogMaxSize": format!("{}Mi", limits::LOG_BYTES_MAX >> 20),
-            "containerLogMaxFiles": limits::LOG_FILES_MAX,
-            "imageGCHighThresholdPercent": limits::IMAGE_DISK_PERCENT_HIGH,
-            "imageGCLowThresholdPercent": limits::IMAGE_DISK_PERCENT_LOW,
+            "containerLogMaxSize": log_size.to_string(),
+            "containerLogMaxFiles": options.log_rotation.files_max,
+            "imageGCHighThresholdPercent": options.image_gc.high_percent,
+            "imageGCLowThresholdPercent": options.image_gc.low_percent,
+            "imageMinimumGCAge": go_duration::format(options.image_gc.age_min.unwrap_or(limits::IMAGE_AGE_MIN)),
+            "imageMaximumGCAge": go_duration::format(options.image_gc.age_max.unwrap_or_default()),
+            "serializeImagePulls": options.image_pulls.parallel_max == Some(1),
+            "maxParallelImagePulls": options.image_pulls.parallel_max.filter(|max| *max != u32::MAX),
+            "registryPullQPS": options.image_pulls.per_second,
+            "registryBurst": options.image_pulls.burst,
+            "imagePullCredentialsVerificationPolicy": options.image_pulls.verification,
             "containerRuntimeEndpoint": options.runtime_endpoint,
         }}))
     }

@@ -65,6 +65,10 @@ settings agent agent.json <<END
 	"cpuManagerPolicy": "static", "reservedSystemCPUs": "0", "systemReserved": {"memory": "10Mi"},
 	"kubeReserved": {"memory": "10Mi"}, "singleProcessOOMKill": true, "localVolumeTrashS": 0,
 	"memorySwap": {"swapBehavior": "LimitedSwap"}, "imageCredentialProviderConfig": "providers.yaml",
+	"imageGCHighThresholdPercent": 99, "imageGCLowThresholdPercent": 98, "imageMinimumGCAge": "1h",
+	"imageMaximumGCAge": "24h", "serializeImagePulls": false, "maxParallelImagePulls": 2, "registryPullQPS": 5,
+	"registryBurst": 10, "imagePullCredentialsVerificationPolicy": "NeverVerifyAllowlistedImages",
+	"preloadedImagesVerificationAllowlist": ["docker.io/*"], "containerLogMaxSize": "1Mi", "containerLogMaxFiles": 2,
 	"imageCredentialProviderBinDir": "providers", "shutdownGracePeriodSeconds": 0,
 	"shutdownGracePeriodCriticalPodsSeconds": 0
 }

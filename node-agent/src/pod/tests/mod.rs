@@ -3,6 +3,7 @@
 mod certificates;
 mod crash;
 mod eviction;
+mod images;
 mod lifecycle;
 mod plan;
 mod probes;
@@ -33,15 +34,14 @@ use crate::{
     cpu::{Cpus, topology::Topology},
     credential_provider::Providers,
     cri::{self, fake::Fake},
-    csi, device, dra,
-    keyed_mutex::KeyedMutex,
-    limits,
+    csi, device, dra, limits,
     measurements::Measurements,
     pod::{
         allocation::{Allocations, Amount},
         report, status,
         supervisor::{StopRequest, Supervisor},
     },
+    pull_queue::PullQueue,
     pull_records::PullRecords,
     references::References,
     shared::{Isolate, Shared},
@@ -151,7 +151,8 @@ impl Node {
             relist_health: Default::default(),
             pressure: RwLock::default(),
             shutting_down: watch::Sender::new(false),
-            pulls: KeyedMutex::default(),
+            pulls: PullQueue::new(&crate::ImagePulls::default()),
+            image_ledger: Default::default(),
             pull_records: PullRecords::load(self.dir.path()),
             probe_counts: Default::default(),
             probe_pauses: self.probe_pauses.clone(),
