@@ -387,6 +387,8 @@ pub const STORAGE_CHECK: Duration = Duration::from_secs(60);
 pub const ENV_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Cache TTL of bearer token authorization decisions. Revocations take up to this long to apply.
 pub const TOKEN_DECISION_TTL: Duration = Duration::from_secs(60);
+/// Minimum interval over which CPU usage is averaged, as upstream.
+pub const CPU_SAMPLE_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Maximum cached authorization decisions. Sized for a few metrics collectors that each scrape a few paths.
 pub const TOKEN_DECISIONS_MAX: usize = 256;
 /// Maximum concurrent token reviews, so that unauthenticated clients cannot overload the API server through a

@@ -154,6 +154,16 @@ async fn logs_and_exec_reach_it(stage: &mut Stage) {
     for user in [&summary["node"], &summary["pods"][0]] {
         assert!(user["memory"]["rssBytes"].is_u64(), "{user}");
     }
+    for path in [
+        "/node/runtime/imageFs/usedBytes",
+        "/pods/0/ephemeral-storage/usedBytes",
+        "/pods/0/network/interfaces/0/rxBytes",
+        "/pods/0/containers/0/logs/usedBytes",
+        "/pods/0/containers/0/rootfs/capacityBytes",
+        "/pods/0/containers/0/memory/pageFaults",
+    ] {
+        assert!(summary.pointer(path).and_then(serde_json::Value::as_u64).is_some(), "{path}: {summary}");
+    }
     let (code, text) = stage.fetch("/containerLogs/default/web/none", &[]).await;
     assert_eq!(code, 404, "{text}");
     let upgrade = [

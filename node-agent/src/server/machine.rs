@@ -40,8 +40,6 @@ const NETSTAT: [(&str, &[&str]); 3] = [
     ("TcpExt", &["TCPSynRetrans", "TCPTimeouts", "ListenOverflows", "ListenDrops"]),
     ("Udp", &["InDatagrams", "OutDatagrams", "InErrors", "NoPorts", "RcvbufErrors", "SndbufErrors"]),
 ];
-/// Name prefixes of host-side pod interfaces, for Kontiki and common CNI plugins.
-const POD_INTERFACES: [&str; 4] = ["kp", "veth", "cali", "lxc"];
 /// Single-value metrics: name, file and field index.
 const SINGLE: [(&str, &str, usize); 7] = [
     ("node_load1", "loadavg", 0),
@@ -118,7 +116,7 @@ fn network(page: &mut Page, proc: &Path) {
     // Skip host-side pod interfaces. They would double-count traffic, and add a short-lived time series for
     // every pod.
     let mut interfaces = counters::interfaces(&own);
-    interfaces.retain(|(name, _)| !POD_INTERFACES.iter().any(|prefix| name.starts_with(prefix)));
+    interfaces.retain(|(name, _)| !counters::is_pod_interface(name));
     for (at, name, _) in INTERFACE_COLUMNS {
         let name = format!("node_network_{name}_total");
         let mut family = page.family(&name, Kind::Counter, "From /proc/net/dev.");

@@ -1,21 +1,21 @@
 //! `/metrics` and `/metrics/resource`, in Prometheus text format.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashSet},
     sync::Arc,
 };
 
 use client::Informer;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use prometheus_text::{Family, Format, Kind, Page};
+use prometheus_text::{Format, Kind, Page};
 
+use super::usage::{Cgroup, Snapshot};
 use crate::{
-    cri::{Selector, labels, v1},
+    cri::{Selector, v1},
     csi::maintenance::{Usage, Usages},
     shared::Shared,
     spec,
-    sys::{clock::to_nanos, facts::Consumption},
+    sys::counters::Group,
     volume,
 };
 
@@ -150,96 +150,53 @@ fn volumes(page: &mut Page, usages: &Usages, namespaces: &BTreeMap<String, Strin
 
 /// Renders node, pod and container usage for metrics-server, with upstream's names and labels.
 pub async fn of_resources(shared: &Shared) -> String {
-    let (stats, listed) =
-        tokio::join!(shared.runtime.container_stats(), shared.runtime.list_containers(Selector::new()));
-    let failed = stats.is_err();
-    let started = listed.unwrap_or_default().into_iter().map(|c| (c.id, c.created_at)).collect();
-    let mut page = resources(Consumption::read(), shared.clock.now(), &stats.unwrap_or_default(), &started);
-    let help = "1 if there was an error while getting container metrics, 0 otherwise";
-    page.family("resource_scrape_error", Kind::Gauge, help).value(&[], f64::from(u8::from(failed)));
-    page.end()
+    resources(&Box::pin(Snapshot::take(shared)).await)
 }
 
-/// Namespace, pod and container labels. Pod-level series have no container.
-type SeriesLabels = (String, String, Option<String>);
-/// A sample: labels, value, and timestamp in nanoseconds since the epoch.
-type Row = (SeriesLabels, f64, i64);
+/// A resource metric's name after its scope, its type, its help text and its value accessor.
+type ResourceMetric = (&'static str, Kind, &'static str, fn(&Group) -> Option<f64>);
 
-fn resources(
-    node: Consumption,
-    now: Timestamp,
-    stats: &[v1::ContainerStats],
-    started: &HashMap<String, i64>,
-) -> Page {
-    let now = to_nanos(now);
-    let place = |stat: &v1::ContainerStats| -> Option<SeriesLabels> {
-        let label = |key: &str| stat.attributes.as_ref()?.labels.get(key).cloned();
-        Some((label(labels::POD_NAMESPACE)?, label(labels::POD_NAME)?, label(labels::CONTAINER_NAME)))
-    };
-    let rows = |of: &dyn Fn(&v1::ContainerStats) -> Option<(f64, i64)>| -> Vec<Row> {
-        stats.iter().filter_map(|stat| of(stat).and_then(|(n, at)| Some((place(stat)?, n, at)))).collect()
-    };
-    let cpu = rows(&|stat| {
-        let cpu = stat.cpu.as_ref()?;
-        Some((seconds(cpu.usage_core_nano_seconds.as_ref()?.value), cpu.timestamp))
-    });
-    let memory = rows(&|stat| {
-        let memory = stat.memory.as_ref()?;
-        Some((memory.working_set_bytes.as_ref()?.value as f64, memory.timestamp))
-    });
-    let starts = rows(&|stat| {
-        let created = *started.get(&stat.attributes.as_ref()?.id)?;
-        Some((created as f64 / 1e9, 0))
-    });
-    let of_node = |number: f64| vec![(SeriesLabels::default(), number, now)];
-    let (cpu_of_pods, memory_of_pods) = (by_pod(&cpu), by_pod(&memory));
-    let mut page = Page::new(Format::Plain);
-    let mut write = |name: &'static str, kind: Kind, help: &'static str, rows: Vec<Row>| {
-        let mut family = page.family(name, kind, help);
-        rows.iter().for_each(|row| timestamped_sample(&mut family, row));
-    };
-    let help = "Cumulative cpu time consumed by the node in core-seconds";
-    write("node_cpu_usage_seconds_total", Kind::Counter, help, of_node(seconds(node.cpu_nanos)));
-    let help = "Current working set of the node in bytes";
-    write("node_memory_working_set_bytes", Kind::Gauge, help, of_node(node.working_set_bytes as f64));
-    let help = "Current swap usage of the node in bytes";
-    write("node_swap_usage_bytes", Kind::Gauge, help, of_node(node.swap_bytes as f64));
-    let help = "Start time of the container since unix epoch in seconds";
-    write("container_start_time_seconds", Kind::Gauge, help, starts);
-    let help = "Cumulative cpu time consumed by the container in core-seconds";
-    write("container_cpu_usage_seconds_total", Kind::Counter, help, cpu);
-    let help = "Current working set of the container in bytes";
-    write("container_memory_working_set_bytes", Kind::Gauge, help, memory);
-    let help = "Cumulative cpu time consumed by the pod in core-seconds";
-    write("pod_cpu_usage_seconds_total", Kind::Counter, help, cpu_of_pods);
-    let help = "Current working set of the pod in bytes";
-    write("pod_memory_working_set_bytes", Kind::Gauge, help, memory_of_pods);
-    page
-}
+/// Cgroups with the labels of their series.
+type Scope<'a> = Vec<(Vec<(&'static str, &'a str)>, &'a Cgroup)>;
 
-/// Sums container samples by pod, using the latest timestamp.
-fn by_pod(rows: &[Row]) -> Vec<Row> {
-    let mut pods: BTreeMap<SeriesLabels, (f64, i64)> = BTreeMap::new();
-    for ((namespace, pod, _), number, at) in rows {
-        let sum = pods.entry((namespace.clone(), pod.clone(), None)).or_default();
-        *sum = (sum.0 + number, sum.1.max(*at));
+/// The last metric exists only for containers.
+const RESOURCE_METRICS: [ResourceMetric; 4] = [
+    ("cpu_usage_seconds_total", Kind::Counter, "CPU time consumed.", |group| Some(group.cpu_nanos? / 1e9)),
+    ("memory_working_set_bytes", Kind::Gauge, "Current working set.", |group| group.working_set_bytes),
+    ("swap_usage_bytes", Kind::Gauge, "Swap in use.", |group| group.swap_bytes),
+    ("swap_limit_bytes", Kind::Gauge, "Swap limit.", |group| group.swap_limit_bytes),
+];
+
+fn resources(snapshot: &Snapshot) -> String {
+    let node: Scope<'_> = vec![(Vec::new(), &snapshot.node)];
+    let (mut pods, mut containers) = (Scope::new(), Scope::new());
+    for pod in &snapshot.pods {
+        let names = [("namespace", pod.metadata.namespace.as_str()), ("pod", pod.metadata.name.as_str())];
+        pods.push((names.to_vec(), &pod.cgroup));
+        for container in &pod.containers {
+            containers
+                .push((vec![("container", container.name.as_str()), names[0], names[1]], &container.cgroup));
+        }
     }
-    pods.into_iter().map(|(place, (sum, at))| (place, sum, at)).collect()
-}
-
-fn timestamped_sample(family: &mut Family<'_>, ((namespace, pod, container), number, at): &Row) {
-    let labels = [
-        ("container", container.as_deref()),
-        ("namespace", Some(namespace.as_str())),
-        ("pod", Some(pod.as_str())),
-    ];
-    let labels = labels.into_iter().filter_map(|(key, value)| Some((key, value?)));
-    let labels: Vec<(&str, &str)> = labels.filter(|(_, value)| !value.is_empty()).collect();
-    if *at > 0 { family.value_at(&labels, *number, at / 1_000_000) } else { family.value(&labels, *number) }
-}
-
-fn seconds(nanos: u64) -> f64 {
-    nanos as f64 / 1e9
+    let mut page = Page::new(Format::Plain);
+    let mut family = page.family("container_start_time_seconds", Kind::Gauge, "Unix time of creation.");
+    for (labels, cgroup) in &containers {
+        family.value(labels, cgroup.created_at.as_duration().as_secs_f64());
+    }
+    for (prefix, scope, metrics) in [("node", node, 3), ("container", containers, 4), ("pod", pods, 3)] {
+        for (name, kind, help, of) in RESOURCE_METRICS.into_iter().take(metrics) {
+            let name = format!("{prefix}_{name}");
+            let mut family = page.family(&name, kind, help);
+            for (labels, cgroup) in &scope {
+                if let Some(value) = of(&cgroup.counters) {
+                    family.value_at(labels, value, snapshot.at.as_millisecond());
+                }
+            }
+        }
+    }
+    page.family("resource_scrape_error", Kind::Gauge, "1 if the containers could not be listed.")
+        .value(&[], f64::from(u8::from(snapshot.error.is_some())));
+    page.end()
 }
 
 fn count(n: usize) -> f64 {
@@ -255,6 +212,7 @@ mod tests {
         let usage = |claim: Option<&str>| Usage {
             volume: "v".into(),
             claim: claim.map(str::to_owned),
+            is_ephemeral_storage: false,
             bytes: [60, 100, 40],
             inodes: [6, 10, 4],
         };
@@ -270,37 +228,15 @@ mod tests {
 
     #[test]
     fn metrics_required_by_metrics_server_are_exposed() {
-        let stat = |container: &str, id: &str| {
-            let labels =
-                [(labels::POD_NAMESPACE, "ns"), (labels::POD_NAME, "p"), (labels::CONTAINER_NAME, container)];
-            let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-            let value = |value| Some(v1::UInt64Value { value });
-            v1::ContainerStats {
-                attributes: Some(v1::ContainerAttributes { id: id.into(), labels, ..Default::default() }),
-                cpu: Some(v1::CpuUsage {
-                    timestamp: 7_000_000,
-                    usage_core_nano_seconds: value(1_500_000_000),
-                    usage_nano_cores: None,
-                }),
-                memory: Some(v1::MemoryUsage {
-                    timestamp: 8_000_000,
-                    working_set_bytes: value(4096),
-                    ..Default::default()
-                }),
-                ..Default::default()
-            }
-        };
-        let started = [("1".to_owned(), 2_000_000_000)].into();
-        let now = Timestamp::from_second(9).unwrap();
-        let text = resources(Consumption::default(), now, &[stat("a", "1"), stat("b", "2")], &started).end();
+        let text = resources(&crate::server::usage::tests::snapshot());
         for line in [
-            "node_cpu_usage_seconds_total 0 9000",
-            "node_memory_working_set_bytes 0 9000",
-            r#"container_start_time_seconds{container="a",namespace="ns",pod="p"} 2"#,
-            r#"container_cpu_usage_seconds_total{container="a",namespace="ns",pod="p"} 1.5 7"#,
-            r#"container_memory_working_set_bytes{container="b",namespace="ns",pod="p"} 4096 8"#,
-            r#"pod_cpu_usage_seconds_total{namespace="ns",pod="p"} 3 7"#,
-            r#"pod_memory_working_set_bytes{namespace="ns",pod="p"} 8192 8"#,
+            "node_cpu_usage_seconds_total 20 9000",
+            r#"container_start_time_seconds{container="a",namespace="ns",pod="p"} 5"#,
+            r#"container_cpu_usage_seconds_total{container="a",namespace="ns",pod="p"} 2 9000"#,
+            r#"container_memory_working_set_bytes{container="b",namespace="ns",pod="p"} 4096 9000"#,
+            r#"container_swap_limit_bytes{container="a",namespace="ns",pod="p"} 10 9000"#,
+            r#"pod_cpu_usage_seconds_total{namespace="ns",pod="p"} 9 9000"#,
+            r#"pod_memory_working_set_bytes{namespace="ns",pod="p"} 8000 9000"#,
         ] {
             assert!(text.lines().any(|known| known == line), "{line}\n{text}");
         }

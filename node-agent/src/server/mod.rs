@@ -24,6 +24,7 @@ mod route;
 pub mod stats;
 mod stream;
 mod tls;
+mod usage;
 
 use std::{
     io,

@@ -131,8 +131,8 @@ impl Routes {
             ["metrics", page] if get && self.shared.metrics.iter().any(|(known, _)| known == page) => {
                 Ok(text(StatusCode::OK, metrics::of_parts(&self.shared, page)))
             }
-            ["stats", "summary"] if get => {
-                Ok(json_response(&stats::summary(&self.shared, &self.sampler).await))
+            ["stats", "summary"] if get || request.method() == Method::POST => {
+                self.summary(&Query::of(request.uri().query())).await
             }
             ["logs", path @ ..] if get => {
                 node_logs::serve(host_paths::node_logs(&self.shared.options), path).await
@@ -153,6 +153,12 @@ impl Routes {
             _ => Err(Fault::new(StatusCode::NOT_FOUND, "404 page not found")),
         };
         outcome.unwrap_or_else(|fault| text(fault.code, fault.message))
+    }
+
+    async fn summary(&self, query: &Query) -> Result<Response<Body>, Fault> {
+        let is_brief = query.get("only_cpu_and_memory") == Some("true");
+        let summary = Box::pin(stats::summary(&self.shared, &self.sampler, is_brief)).await;
+        Ok(json_response(&summary.map_err(|why| Fault::new(StatusCode::INTERNAL_SERVER_ERROR, why.message))?))
     }
 
     fn list_pods(&self) -> Response<Body> {

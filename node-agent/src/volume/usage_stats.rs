@@ -1,38 +1,50 @@
-//! Usage statistics for persistent volumes without a CSI driver.
+//! Usage statistics for volumes without a CSI driver.
 //!
-//! The values are filesystem statistics. If the volume has a project quota, they describe the volume alone.
-//! Otherwise they describe the whole disk.
+//! The values of a claim are filesystem statistics. If the volume has a project quota, they describe the volume
+//! alone. Otherwise they describe the whole disk. The usage of a volume in the pod's directory is that of its files.
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use client::volumes;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Volume};
 use tokio::{task::JoinHandle, time::Instant};
 
 use super::csi::{
     layout,
     maintenance::{Usage, Usages},
 };
-use crate::{limits, options::Options, spec};
+use crate::{limits, options::Options, spec, sys::tree};
 
 /// Available, total and used amounts of bytes and of inodes.
 type FilesystemStats = ([i64; 3], [i64; 3]);
 
-/// Unfinished measurements, by volume path. Measuring a volume on an unreachable file server blocks a thread
-/// indefinitely, so no new measurement starts while one is unfinished.
+/// Measures volumes on blocking threads.
 #[derive(Default)]
-pub(super) struct StatsCollector(BTreeMap<PathBuf, JoinHandle<Option<FilesystemStats>>>);
+pub(super) struct StatsCollector {
+    /// Unfinished measurements of claims, by path. Measuring a volume on an unreachable file server blocks a
+    /// thread indefinitely, so no new measurement starts while one is unfinished.
+    claims: BTreeMap<PathBuf, JoinHandle<Option<FilesystemStats>>>,
+    /// The unfinished walk of the volumes in pod directories, which can take longer than one period.
+    walk: Option<JoinHandle<Usages>>,
+    /// The result of the last finished walk.
+    walked: Usages,
+}
 
 impl StatsCollector {
-    /// Measures these pods' claims and adds the results to `usages`.
+    /// Measures these pods' volumes and adds the results to `usages`.
     pub(super) async fn add(&mut self, options: &Options, pods: &[Arc<Pod>], usages: &mut Usages) {
-        self.0.retain(|_, measurement| !measurement.is_finished());
+        let mut walk = self.walk.take().unwrap_or_else(|| {
+            let pods: Vec<_> =
+                pods.iter().map(|pod| (Arc::clone(pod), options.pod_dir(spec::uid(pod)))).collect();
+            tokio::task::spawn_blocking(move || walk_volumes(&pods))
+        });
+        self.claims.retain(|_, measurement| !measurement.is_finished());
         let mut begun = Vec::new();
         for pod in pods {
             for volume in spec::of(pod).volumes.iter().flatten() {
                 let Some(claim) = volumes::claim_of(pod, volume) else { continue };
                 let place = super::path(&options.pod_dir(spec::uid(pod)), volume);
-                if !self.0.contains_key(&place) {
+                if !self.claims.contains_key(&place) {
                     let at = place.clone();
                     begun.push((pod, volume, claim, place, tokio::task::spawn_blocking(move || read(&at))));
                 }
@@ -42,14 +54,55 @@ impl StatsCollector {
         for (pod, volume, claim, place, mut measurement) in begun {
             match tokio::time::timeout_at(deadline, &mut measurement).await {
                 Ok(Ok(Some((bytes, inodes)))) => {
-                    let usage = Usage { volume: volume.name.clone(), claim: Some(claim), bytes, inodes };
+                    let usage = Usage {
+                        volume: volume.name.clone(),
+                        claim: Some(claim),
+                        is_ephemeral_storage: false,
+                        bytes,
+                        inodes,
+                    };
                     usages.entry(spec::uid(pod).to_owned()).or_default().push(usage);
                 }
                 Ok(_) => {}
-                Err(_) => drop(self.0.insert(place, measurement)),
+                Err(_) => drop(self.claims.insert(place, measurement)),
             }
         }
+        let walked = tokio::time::timeout_at(deadline, &mut walk).await;
+        match walked {
+            Ok(walked) => self.walked = walked.unwrap_or_default(),
+            Err(_) => self.walk = Some(walk),
+        }
+        for (uid, walked) in &self.walked {
+            usages.entry(uid.clone()).or_default().extend(walked.iter().cloned());
+        }
     }
+}
+
+/// Measures the volumes whose files are in the given pod directories.
+fn walk_volumes(pods: &[(Arc<Pod>, PathBuf)]) -> Usages {
+    let mut usages = Usages::new();
+    for (pod, pod_dir) in pods {
+        for volume in spec::of(pod).volumes.iter().flatten().filter(|volume| is_in_pod_directory(volume)) {
+            let place = super::path(pod_dir, volume);
+            let Some((mut bytes, mut inodes)) = read(&place) else { continue };
+            let used: [u64; 2] = tree::measure(&place).into();
+            [bytes[2], inodes[2]] = used.map(|count| i64::try_from(count).unwrap_or(i64::MAX));
+            let is_ephemeral_storage =
+                volume.config_map.is_some() || super::scratch(pod).any(|other| other.name == volume.name);
+            let usage =
+                Usage { volume: volume.name.clone(), claim: None, is_ephemeral_storage, bytes, inodes };
+            usages.entry(spec::uid(pod).to_owned()).or_default().push(usage);
+        }
+    }
+    usages
+}
+
+fn is_in_pod_directory(volume: &Volume) -> bool {
+    volume.empty_dir.is_some()
+        || volume.config_map.is_some()
+        || volume.secret.is_some()
+        || volume.projected.is_some()
+        || volume.downward_api.is_some()
 }
 
 fn read(place: &std::path::Path) -> Option<FilesystemStats> {
@@ -70,7 +123,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_claims_that_are_set_up_are_measured() {
+    async fn only_volumes_that_are_set_up_are_measured() {
         let dir = tempfile::tempdir().unwrap();
         let options = Options { root_dir: dir.path().to_owned(), ..Options::default() };
         let claim = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
@@ -82,7 +135,8 @@ mod tests {
         }
         let mut usages = Usages::new();
         StatsCollector::default().add(&options, &[Arc::new(pod)], &mut usages).await;
-        let [usage] = &usages["u"][..] else { panic!("{usages:?}") };
+        let [usage, scratch] = &usages["u"][..] else { panic!("{usages:?}") };
+        assert_eq!((scratch.is_ephemeral_storage, scratch.inodes[2]), (true, 1));
         assert!(
             usage.claim.as_deref() == Some("data") && usage.bytes[1] >= usage.bytes[0].max(1),
             "{usage:?}"

@@ -32,6 +32,8 @@ pub struct Usage {
     pub volume: String,
     /// The PersistentVolumeClaim name, if any.
     pub claim: Option<String>,
+    /// Whether the volume counts toward the pod's ephemeral storage.
+    pub is_ephemeral_storage: bool,
     /// Available, total and used bytes.
     pub bytes: [i64; 3],
     /// Available, total and used inodes.
@@ -54,7 +56,9 @@ pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: Cancellatio
             for (uid, usage) in kept.into_iter().flatten() {
                 usages.entry(uid).or_default().push(usage);
             }
-            collector.add(&shared.options, &pods.list(), &mut usages).await;
+            let mut all = pods.list();
+            all.extend(shared.statics.read().values().cloned());
+            collector.add(&shared.options, &all, &mut usages).await;
             *shared.csi.usages.write() = Arc::new(usages);
         }
     };
@@ -131,6 +135,7 @@ impl MountedVolume {
         Usage {
             volume: self.volume.name.clone(),
             claim: volumes::claim_of(&self.pod, &self.volume),
+            is_ephemeral_storage: false,
             bytes: of(v1::volume_usage::Unit::Bytes),
             inodes: of(v1::volume_usage::Unit::Inodes),
         }
