@@ -181,6 +181,9 @@ impl Layout<'_> {
             api::json::from_slice(&self.document("index.json")?).map_err(Error::parse("index.json"))?;
         let mut images = Vec::new();
         for descriptor in &index.manifests {
+            if descriptor.platform.as_ref().is_some_and(|platform| !platform.runs_here()) {
+                continue;
+            }
             let mut names = names_of(&descriptor.annotations)?;
             if let Some(manifest) = self.resolve(descriptor, INDEX_DEPTH_MAX)? {
                 for name in &mut names {
@@ -194,9 +197,6 @@ impl Layout<'_> {
 
     /// Follows nested indexes to the manifest for this platform.
     fn resolve(&self, descriptor: &Descriptor, depth: usize) -> Result<Option<Descriptor>> {
-        if descriptor.platform.as_ref().is_some_and(|platform| !platform.runs_here()) {
-            return Ok(None);
-        }
         let is_index = descriptor.media_type == config::INDEX
             || descriptor.media_type.ends_with("manifest.list.v2+json");
         if !is_index {
@@ -207,8 +207,8 @@ impl Layout<'_> {
         }
         let index: Index = api::json::from_slice(&self.read_verified(&descriptor.digest)?)
             .map_err(Error::parse("image index"))?;
-        for inner in index.manifests {
-            if let Some(found) = self.resolve(&inner, depth - 1)? {
+        for inner in index.candidates(api::architecture()) {
+            if let Some(found) = self.resolve(inner, depth - 1)? {
                 return Ok(Some(found));
             }
         }

@@ -43,23 +43,57 @@ pub struct Descriptor {
 
 /// A CPU architecture and operating system.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Platform {
     /// The CPU architecture, as a `GOARCH` value.
     pub architecture: String,
     /// The operating system, as a `GOOS` value.
     pub os: String,
+    /// The revision of the instruction set, such as `v7`.
+    #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
+    pub variant: String,
 }
 
 impl Platform {
     /// Returns this machine's platform.
     pub fn current() -> Self {
-        Self { architecture: api::architecture().into(), os: "linux".into() }
+        Self { architecture: api::architecture().into(), os: "linux".into(), variant: String::new() }
     }
 
-    /// Whether this platform matches the local machine.
+    /// Whether this platform has the operating system and architecture of the local machine.
     pub fn runs_here(&self) -> bool {
-        let here = Self::current();
-        self.architecture == here.architecture && self.os == here.os
+        self.canonical().is_some_and(|(architecture, _)| architecture == api::architecture())
+    }
+
+    /// Ranks this platform for a Linux machine of the architecture `machine`. Lower is better.
+    fn rank(&self, machine: &str) -> Option<usize> {
+        let (architecture, revision) = self.canonical()?;
+        let safe: &[(&str, &str)] = match machine {
+            "amd64" => &[("amd64", ""), ("386", "")],
+            "arm64" => &[("arm64", ""), ("arm", "8"), ("arm", "7"), ("arm", "6"), ("arm", "5")],
+            "arm" => &[("arm", "7"), ("arm", "6"), ("arm", "5")],
+            _ => &[(machine, "")],
+        };
+        let position = safe.iter().position(|it| it.0 == architecture && it.1 == revision);
+        // A newer revision is the last resort, because the CPU may lack its instructions.
+        position.or((architecture == machine).then_some(safe.len()))
+    }
+
+    /// Returns the usual spelling of a Linux platform's architecture, and its revision without the `v`.
+    fn canonical(&self) -> Option<(String, String)> {
+        let (architecture, variant) = (self.architecture.to_lowercase(), self.variant.to_lowercase());
+        let (architecture, revision) = match (architecture.as_str(), variant.trim_start_matches('v')) {
+            ("i386", _) => ("386", ""),
+            ("amd64" | "x86_64" | "x86-64", "" | "1") => ("amd64", ""),
+            ("x86_64" | "x86-64", revision) => ("amd64", revision),
+            ("arm64" | "aarch64", "" | "8" | "8.0") => ("arm64", ""),
+            ("aarch64", revision) => ("arm64", revision),
+            ("armhf", _) | ("arm", "") => ("arm", "7"),
+            ("armel", _) => ("arm", "6"),
+            other => other,
+        };
+        let is_linux = self.os.is_empty() || self.os.eq_ignore_ascii_case("linux");
+        is_linux.then(|| (architecture.to_owned(), revision.to_owned()))
     }
 }
 
@@ -76,6 +110,18 @@ pub struct Index {
     /// The manifests.
     #[serde(default)]
     pub manifests: Vec<Descriptor>,
+}
+
+impl Index {
+    /// Returns the entries that a Linux machine of the architecture `machine` can run, best first. Entries
+    /// without a platform come last.
+    pub fn candidates(&self, machine: &str) -> Vec<&Descriptor> {
+        let rank =
+            |entry: &Descriptor| entry.platform.as_ref().map_or(Some(usize::MAX), |it| it.rank(machine));
+        let mut entries: Vec<_> = self.manifests.iter().filter(|entry| rank(entry).is_some()).collect();
+        entries.sort_by_key(|entry| rank(entry));
+        entries
+    }
 }
 
 /// An image manifest, which references the configuration and the layers.
@@ -180,4 +226,33 @@ where
     T: Default + Deserialize<'de>,
 {
     Ok(Option::<T>::deserialize(deserializer)?.unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_baseline_platform_is_preferred_wherever_it_is_listed() {
+        for (machine, listed, expected) in [
+            ("amd64", "linux/amd64/v3 linux/386 linux/amd64", Some("linux/amd64")),
+            ("amd64", "windows/amd64 Linux/x86_64", Some("Linux/x86_64")),
+            ("amd64", "linux/arm64 linux/386", Some("linux/386")),
+            ("amd64", "linux/amd64/v2", Some("linux/amd64/v2")),
+            ("amd64", "linux/arm64 unknown/unknown", None),
+            ("arm64", "linux/arm64/v9 linux/arm/v7 linux/arm64/v8", Some("linux/arm64/v8")),
+            ("arm64", "linux/arm/v5 linux/arm linux/amd64", Some("linux/arm")),
+        ] {
+            let entry = |name: &str| {
+                let parts: Vec<_> = name.split('/').collect();
+                let platform = json!({"os": parts[0], "architecture": parts[1], "variant": parts.get(2)});
+                json!({"digest": name, "platform": platform})
+            };
+            let manifests: Vec<_> = listed.split(' ').map(entry).collect();
+            let index: Index = serde_json::from_value(json!({"manifests": manifests})).unwrap();
+            assert_eq!(index.candidates(machine).first().map(|it| it.digest.as_str()), expected, "{listed}");
+        }
+    }
 }

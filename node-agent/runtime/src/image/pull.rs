@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use proto::cri::AuthConfig;
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 
-use super::config::{Descriptor, ImageConfig, Index, Manifest, Platform};
+use super::config::{Descriptor, ImageConfig, Index, Manifest};
 use super::progress::Progress;
 use super::reference::Reference;
 use super::registries::{self, Endpoint};
@@ -164,9 +164,7 @@ impl Attempt<'_> {
             if index.manifests.is_empty() {
                 return Ok((name, bytes));
             }
-            let for_here =
-                index.manifests.iter().find(|it| it.platform.as_ref().is_some_and(Platform::runs_here));
-            let chosen = for_here.or_else(|| index.manifests.iter().find(|it| it.platform.is_none()));
+            let chosen = index.candidates(api::architecture()).into_iter().next();
             let chosen = chosen.ok_or_else(|| Error::Image("no match for platform in manifest".into()))?;
             reference = validate_digest(&chosen.digest)?.to_string();
         }
