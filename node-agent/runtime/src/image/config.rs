@@ -37,7 +37,7 @@ pub struct Descriptor {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub platform: Option<Platform>,
     /// Arbitrary key-value metadata.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -108,7 +108,7 @@ pub struct Index {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub media_type: String,
     /// The manifests.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     pub manifests: Vec<Descriptor>,
 }
 
@@ -137,6 +137,7 @@ pub struct Manifest {
     /// The image configuration.
     pub config: Descriptor,
     /// The layers, base layer first.
+    #[serde(deserialize_with = "nullable")]
     pub layers: Vec<Descriptor>,
 }
 
@@ -153,7 +154,7 @@ pub struct ImageConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created: Option<String>,
     /// The default container settings.
-    #[serde(default, deserialize_with = "nullable")]
+    #[serde(default, deserialize_with = "in_any_case")]
     pub config: Defaults,
     /// Digests of the uncompressed layers.
     pub rootfs: RootFs,
@@ -166,6 +167,7 @@ pub struct RootFs {
     #[serde(rename = "type", default)]
     pub kind: String,
     /// The digest of each uncompressed layer.
+    #[serde(deserialize_with = "nullable")]
     pub diff_ids: Vec<String>,
 }
 
@@ -217,6 +219,17 @@ impl Defaults {
         }
         Ok(())
     }
+}
+
+/// Deserializes settings whose keys may be in any case, as Go does. Images built with Nix often have `cmd`.
+fn in_any_case<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Defaults, D::Error> {
+    const KEYS: [&str; 9] =
+        ["User", "Env", "Entrypoint", "Cmd", "WorkingDir", "StopSignal", "ExposedPorts", "Volumes", "Labels"];
+    let found: BTreeMap<String, serde_json::Value> = nullable(deserializer)?;
+    let known = found.into_iter().filter_map(|(key, value)| {
+        Some((KEYS.into_iter().find(|known| known.eq_ignore_ascii_case(&key))?.to_owned(), value))
+    });
+    api::json::from_value(serde_json::Value::Object(known.collect())).map_err(serde::de::Error::custom)
 }
 
 /// Deserializes `null` as the default value, because Docker writes `null` for an empty list.

@@ -88,11 +88,10 @@ impl Store {
     /// dropped.
     pub fn lease(&self, config: &ImageConfig) -> Result<Arc<Lease>> {
         config.config.check_size()?;
-        let diff_ids = &config.rootfs.diff_ids;
-        if diff_ids.is_empty()
-            || diff_ids.len() > IMAGE_LAYERS_MAX
-            || !diff_ids.iter().all(|id| is_digest(id))
-        {
+        // overlayfs needs a lower layer, so an image without layers gets an empty one.
+        let empty = vec![digest_of(b"")];
+        let diff_ids = if config.rootfs.diff_ids.is_empty() { &empty } else { &config.rootfs.diff_ids };
+        if diff_ids.len() > IMAGE_LAYERS_MAX || !diff_ids.iter().all(|id| is_digest(id)) {
             return Err(Error::Image(format!(
                 "image has {} layers (the limit is {IMAGE_LAYERS_MAX}) or malformed layer digests",
                 diff_ids.len()

@@ -187,6 +187,7 @@ impl Store {
         for (position, one) in lease.layers.iter().enumerate() {
             size += match self.layer_record(one)? {
                 Some(record) => record.bytes,
+                None if config.rootfs.diff_ids.is_empty() => self.add_layer(one, std::io::empty(), None)?,
                 None => self.add_layer(one, layer(position)?, None)?,
             };
         }
@@ -428,5 +429,18 @@ mod tests {
             assert!(add(settings).unwrap_err().to_string().contains("exceed"));
         }
         assert_eq!(add(json!({"Labels": {"a": long}})).unwrap().defaults, Defaults::default());
+    }
+
+    #[test]
+    fn an_image_may_have_no_layers_and_keys_in_any_case() {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(root.path().into()).unwrap();
+        let config = br#"{"config": {"cmd": ["/app"], "USER": "7"}, "rootfs": {"diff_ids": null}}"#;
+        let image = store.add(b"{}", config, &[], Source::Stream, |_| unreachable!()).unwrap();
+        assert_eq!(
+            image.defaults,
+            Defaults { cmd: vec!["/app".into()], user: "7".into(), ..Defaults::default() }
+        );
+        assert!(store.layer_paths(&image)[0].is_dir());
     }
 }
