@@ -36,6 +36,9 @@ impl Reference {
         if text.is_empty() || text.len() > 1024 {
             return Err(invalid("it is empty or longer than 1024 bytes"));
         }
+        if is_digest(&format!("sha256:{text}")) {
+            return Err(invalid("it is an image ID"));
+        }
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) if is_digest(digest) => (rest, Some(digest.to_string())),
             Some(_) => return Err(invalid("@ must be followed by a sha256 digest")),
@@ -48,8 +51,9 @@ impl Reference {
         if tag.is_some_and(|tag| !is_tag(tag)) {
             return Err(invalid("the tag contains invalid characters"));
         }
+        let marks_host = |letter: char| matches!(letter, '.' | ':' | 'A'..='Z');
         let (registry, path) = match name.split_once('/') {
-            Some((host, path)) if host.contains(['.', ':']) || host == "localhost" => {
+            Some((host, path)) if host == "localhost" || host.contains(marks_host) => {
                 (canonical_registry(host), path)
             }
             _ => (DEFAULT_REGISTRY, name),
@@ -59,6 +63,9 @@ impl Reference {
         }
         let is_official = registry == DEFAULT_REGISTRY && !path.contains('/');
         let repository = if is_official { format!("library/{path}") } else { path.to_string() };
+        if repository.len() > 255 {
+            return Err(invalid("the repository is longer than 255 bytes"));
+        }
         if !repository.split('/').all(is_component) {
             return Err(invalid(
                 "a path component must be lower-case letters, digits, dots, dashes and underscores",
@@ -133,11 +140,9 @@ fn is_tag(text: &str) -> bool {
 }
 
 fn is_component(text: &str) -> bool {
-    let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"._-".contains(&byte);
-    !text.is_empty()
-        && text.bytes().all(allowed)
-        && !text.starts_with(['.', '_', '-'])
-        && !text.ends_with(['.', '_', '-'])
+    let is_plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
+    let is_separator = |run: &str| matches!(run, "." | "_" | "__") || run.bytes().all(|byte| byte == b'-');
+    text.starts_with(is_plain) && text.ends_with(is_plain) && text.split(is_plain).all(is_separator)
 }
 
 #[cfg(test)]
@@ -153,6 +158,7 @@ mod tests {
             ("docker.io/traefik:v3", "docker.io/library/traefik:v3".into()),
             ("index.docker.io/traefik", "docker.io/library/traefik:latest".into()),
             ("[::1]:5000/app", "[::1]:5000/app:latest".into()),
+            ("Host/a__b--c", "Host/a__b--c:latest".into()),
             ("team/app:v1", "docker.io/team/app:v1".into()),
             ("localhost:5000/app", "localhost:5000/app:latest".into()),
             ("registry.k8s.io/pause:3.9", "registry.k8s.io/pause:3.9".into()),
@@ -167,7 +173,12 @@ mod tests {
     fn names_no_registry_accepts_are_refused() {
         for text in [
             "",
-            "Upper/case",
+            "upper/Case",
+            "a..b",
+            "a_-b",
+            "a___b",
+            &"a".repeat(64),
+            &"z".repeat(250),
             "a:b:c d",
             "app@sha256:12",
             "app:",
