@@ -119,6 +119,9 @@ impl Puller {
 
 impl Attempt<'_> {
     async fn run(&self) -> Result<Image> {
+        if let Some(image) = self.unchanged().await? {
+            return Ok(image);
+        }
         let store = self.puller.store.clone();
         let (name, manifest_bytes) = self.manifest().await?;
         let manifest: Manifest =
@@ -150,11 +153,28 @@ impl Attempt<'_> {
         blocking(move || store.add(&manifest_bytes, &config_bytes, &[name], Source::Registry, missing)).await
     }
 
+    /// Returns the stored image that the name refers to now. This needs only a HEAD request, which does not
+    /// count against rate limits such as Docker Hub's.
+    async fn unchanged(&self) -> Result<Option<Image>> {
+        let store = self.puller.store.clone();
+        if !store.has_repository(self.name) {
+            return Ok(None);
+        }
+        let Some(digest) = self.repository.resolve(self.reference()).await? else { return Ok(None) };
+        let name = self.name.clone();
+        blocking(move || store.add_name(name, &digest)).await
+    }
+
+    /// Returns the digest or tag to request.
+    fn reference(&self) -> &str {
+        self.name.digest.as_deref().or(self.name.tag.as_deref()).unwrap_or_default()
+    }
+
     /// Returns the name with its resolved digest, which may be that of an index, and the manifest for this
     /// platform.
     async fn manifest(&self) -> Result<(Reference, Vec<u8>)> {
         let mut name = self.name.clone();
-        let mut reference = self.name.digest.clone().or_else(|| self.name.tag.clone()).unwrap_or_default();
+        let mut reference = self.reference().to_owned();
         for _ in 0..=INDEX_DEPTH_MAX {
             let bytes = self.repository.manifest(&reference).await?;
             name.digest.get_or_insert_with(|| digest_of(&bytes));

@@ -80,6 +80,21 @@ impl Repository {
         self.document("manifests", reference).await
     }
 
+    /// Asks for the digest of a manifest or an index without fetching it. Returns `None` if the registry does
+    /// not tell.
+    pub async fn resolve(&self, reference: &str) -> Result<Option<String>> {
+        match in_time(Box::pin(self.request(Method::HEAD, "manifests", reference, 0))).await {
+            Ok(_) if is_digest(reference) => Ok(Some(reference.to_owned())),
+            Ok(response) => {
+                let digest = response.headers().get("docker-content-digest").and_then(|it| it.to_str().ok());
+                Ok(digest.filter(|digest| is_digest(digest)).map(String::from))
+            }
+            Err(error @ Error::RegistryUnavailable(_)) => Err(error),
+            // Some registries do not implement HEAD, and only a GET response explains a refusal.
+            Err(_) => Ok(None),
+        }
+    }
+
     /// Fetches a small blob into memory.
     pub async fn blob(&self, digest: &str) -> Result<Vec<u8>> {
         self.document("blobs", validate_digest(digest)?).await
@@ -88,8 +103,7 @@ impl Repository {
     /// Checks with a HEAD request whether this client may fetch a blob.
     pub async fn has(&self, digest: &str) -> bool {
         let Ok(digest) = validate_digest(digest) else { return false };
-        let head_request = Box::pin(self.request(Method::HEAD, "blobs", digest, 0));
-        matches!(tokio::time::timeout(REGISTRY_DOCUMENT_TIMEOUT, head_request).await, Ok(Ok(_)))
+        in_time(Box::pin(self.request(Method::HEAD, "blobs", digest, 0))).await.is_ok()
     }
 
     /// Downloads a blob to a file and verifies it. Calls `count` with the size of each chunk. Resumes after
@@ -131,10 +145,7 @@ impl Repository {
         let fetch = async {
             body(self.request(Method::GET, kind, reference, 0).await?, IMAGE_DOCUMENT_BYTES_MAX).await
         };
-        let bytes =
-            tokio::time::timeout(REGISTRY_DOCUMENT_TIMEOUT, Box::pin(fetch)).await.map_err(|_| {
-                Error::RegistryUnavailable(format!("no response within {REGISTRY_DOCUMENT_TIMEOUT:?}"))
-            })??;
+        let bytes = in_time(Box::pin(fetch)).await?;
         if is_digest(reference) && digest_of(&bytes) != reference {
             return Err(digest_mismatch(reference));
         }
@@ -288,6 +299,11 @@ impl Challenge {
         }
         scheme.eq_ignore_ascii_case("bearer").then_some(Self::Bearer(parameters))
     }
+}
+
+async fn in_time<T>(exchange: impl Future<Output = Result<T>>) -> Result<T> {
+    let late = |_| Error::RegistryUnavailable(format!("no response within {REGISTRY_DOCUMENT_TIMEOUT:?}"));
+    tokio::time::timeout(REGISTRY_DOCUMENT_TIMEOUT, exchange).await.map_err(late)?
 }
 
 fn basic(auth: &AuthConfig) -> Option<String> {

@@ -151,7 +151,10 @@ async fn serve_with_tokens(listener: TcpListener, requests: &Mutex<Vec<String>>)
                 request.contains("Basic YW5uOnNlY3JldA==").then(|| br#"{"token":"good"}"#.to_vec()).ok_or(401)
             }
             _ if !request.contains("Bearer good") => Err(401),
-            [.., "manifests", "1"] => Ok(index.to_string().into_bytes()),
+            [.., "manifests", "1" | "3"] => {
+                requests.lock().push(format!("{} manifest", words[0]));
+                Ok(index.to_string().into_bytes())
+            }
             [.., "manifests", _] => Ok(manifest.into_bytes()),
             [.., repository, _, digest] => {
                 requests.lock().push(format!("{} {digest}", words[0]));
@@ -161,8 +164,10 @@ async fn serve_with_tokens(listener: TcpListener, requests: &Mutex<Vec<String>>)
         };
         let (status, body) = body.map_or_else(|status| (status, Vec::new()), |body| (200, body));
         let head = format!(
-            "HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}\r\nWWW-Authenticate: Bearer realm=\"http://{address}/token\"\r\n\r\n",
-            body.len()
+            "HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}\r\nDocker-Content-Digest: {}\r\n\
+             WWW-Authenticate: Bearer realm=\"http://{address}/token\"\r\n\r\n",
+            body.len(),
+            digest_of(&body)
         );
         let body = if words[0] == "HEAD" { &[][..] } else { &body[..] };
         stream.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
@@ -191,6 +196,10 @@ async fn a_layer_is_downloaded_once_and_reused_only_by_authorized_pulls() {
             let download = format!("GET {}", digest_of(&vec![0; bytes]));
             assert_eq!(requests.lock().iter().filter(|request| **request == download).count(), 1, "{bytes}");
         }
+        requests.lock().clear();
+        let again = pull("one:3", "secret").await.unwrap();
+        assert_eq!(*requests.lock(), ["HEAD manifest"], "a stored image does not count against rate limits");
+        assert_eq!(store.find(&format!("{address}/one:3")), Some(again));
         assert!(matches!(pull("one:1", "wrong").await, Err(Error::Unauthorized(_))));
         assert!(matches!(pull("thief:1", "secret").await, Err(Error::ImageNotFound(_))));
     };

@@ -214,6 +214,19 @@ impl Store {
         self.name(image, &manifest_digest, names)
     }
 
+    /// Whether any image is from the repository of `name`.
+    pub fn has_repository(&self, name: &Reference) -> bool {
+        let prefix = name.at("");
+        self.catalogue.lock().values().flat_map(|image| &image.digests).any(|it| it.starts_with(&prefix))
+    }
+
+    /// Gives `name` to the image that has `digest` in the same repository, if there is one.
+    pub fn add_name(&self, name: Reference, digest: &str) -> Result<Option<Image>> {
+        // A concurrent removal must not delete the layers before the image is back in the catalog.
+        let _no_sweep = self.layers.lock();
+        self.find(&name.at(digest)).map(|image| self.name(image, digest, &[name])).transpose()
+    }
+
     fn save_document(&self, bytes: &[u8]) -> Result<String> {
         let digest = digest_of(bytes);
         let path = self.root.join("documents").join(digest.trim_start_matches("sha256:"));
