@@ -191,8 +191,17 @@ pub const REGISTRY_DOCUMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// sending the first byte.
 pub const REGISTRY_SILENCE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Bytes that a connection must deliver for its interrupted download to be resumed. Bounds the number of
-/// requests for a layer.
+/// Maximum attempts of a registry request that fails briefly, as in containerd.
+pub const REGISTRY_ATTEMPTS_MAX: u32 = 5;
+
+/// Backoff between those attempts. It is short, because the next endpoint may work.
+pub const REGISTRY_BACKOFF: retry::Policy =
+    retry::Policy::jittered(Duration::from_millis(50), Duration::from_millis(400));
+
+/// How many times in a row a download is resumed without progress, as in containerd.
+pub const REGISTRY_SETBACKS_MAX: u32 = 3;
+
+/// Bytes that a connection must deliver to count as progress. Bounds the number of requests for a layer.
 pub const REGISTRY_RESUME_BYTES_MIN: u64 = 64 << 10;
 
 /// Maximum size of a registry's token or error response, in bytes.

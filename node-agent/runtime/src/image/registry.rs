@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use proto::cri::AuthConfig;
 use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION, RANGE, WWW_AUTHENTICATE};
-use reqwest::{Client, Method, NoProxy, Proxy, RequestBuilder, Response, StatusCode, Url};
+use reqwest::{Client, Method, NoProxy, Proxy, Request, RequestBuilder, Response, StatusCode, Url};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncWriteExt;
@@ -22,8 +22,9 @@ use super::registries::{Endpoint, is_loopback};
 use super::store::digest_of;
 use crate::error::{Error, Result, chain};
 use crate::limits::{
-    IMAGE_DOCUMENT_BYTES_MAX, REGISTRY_CONNECT_TIMEOUT, REGISTRY_DOCUMENT_TIMEOUT,
-    REGISTRY_MESSAGE_BYTES_MAX, REGISTRY_REDIRECTS_MAX, REGISTRY_RESUME_BYTES_MIN, REGISTRY_SILENCE_TIMEOUT,
+    IMAGE_DOCUMENT_BYTES_MAX, REGISTRY_ATTEMPTS_MAX, REGISTRY_BACKOFF, REGISTRY_CONNECT_TIMEOUT,
+    REGISTRY_DOCUMENT_TIMEOUT, REGISTRY_MESSAGE_BYTES_MAX, REGISTRY_REDIRECTS_MAX, REGISTRY_RESUME_BYTES_MIN,
+    REGISTRY_SETBACKS_MAX, REGISTRY_SILENCE_TIMEOUT,
 };
 
 const ACCEPTED: [&str; 5] = [
@@ -107,27 +108,34 @@ impl Repository {
     }
 
     /// Downloads a blob to a file and verifies it. Calls `count` with the size of each chunk. Resumes after
-    /// a broken connection, if the registry supports ranges.
+    /// a broken connection.
     pub async fn download(&self, blob: &Descriptor, path: &Path, count: impl Fn(u64)) -> Result<()> {
         let digest = validate_digest(&blob.digest)?;
         let get = |offset| Box::pin(self.request(Method::GET, "blobs", digest, offset));
         let mut response = get(0).await?;
         let mut file = tokio::fs::File::create(path).await.map_err(Error::file("creating", path))?;
         let (mut hash, mut left, mut start) = (Sha256::new(), blob.size, 0);
+        // The consecutive connections that made little progress, and the bytes that are being sent again.
+        let (mut setbacks, mut repeated) = (0, 0);
         loop {
             let offset = blob.size - left;
             let chunk = match response.chunk().await {
                 Ok(Some(chunk)) => chunk,
                 Ok(None) => break,
-                Err(error) if offset - start >= REGISTRY_RESUME_BYTES_MIN => {
-                    (response, start) = (get(offset).await?, offset);
-                    if response.status() != StatusCode::PARTIAL_CONTENT {
+                Err(_) if left == 0 => break,
+                Err(error) => {
+                    setbacks = if offset - start >= REGISTRY_RESUME_BYTES_MIN { 0 } else { setbacks + 1 };
+                    if setbacks > REGISTRY_SETBACKS_MAX || (setbacks > 0 && error.is_timeout()) {
                         return Err(unavailable(error));
                     }
+                    (response, start) = (get(offset).await?, offset);
+                    repeated = if response.status() == StatusCode::PARTIAL_CONTENT { 0 } else { offset };
                     continue;
                 }
-                Err(error) => return Err(unavailable(error)),
             };
+            let skipped = repeated.min(chunk.len() as u64);
+            repeated -= skipped;
+            let chunk = chunk.slice(skipped as usize..);
             left = left.checked_sub(chunk.len() as u64).ok_or_else(|| digest_mismatch(&blob.digest))?;
             hash.update(&chunk);
             file.write_all(&chunk).await.map_err(Error::file("writing", path))?;
@@ -212,7 +220,7 @@ impl Repository {
         let mut request = request.build().map_err(unavailable)?;
         for _ in 0..=REGISTRY_REDIRECTS_MAX {
             let again = request.try_clone().filter(|it| it.body().is_none());
-            let response = self.client.execute(request).await.map_err(unavailable)?;
+            let response = Box::pin(self.execute(request)).await.map_err(unavailable)?;
             let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
             let next = location.and_then(|value| response.url().join(value.to_str().ok()?).ok());
             let (Some(again), Some(next)) = (again, next) else { return Ok(response) };
@@ -223,6 +231,27 @@ impl Repository {
             *request.url_mut() = next;
         }
         Err(Error::RegistryUnavailable("too many redirects".into()))
+    }
+
+    /// Sends a request, and repeats it after a failure that is likely to be brief.
+    async fn execute(&self, request: Request) -> reqwest::Result<Response> {
+        let mut last_status = None;
+        for failures in 1..REGISTRY_ATTEMPTS_MAX {
+            let Some(attempt) = request.try_clone() else { break };
+            let outcome = self.client.execute(attempt).await;
+            let status = outcome.as_ref().ok().map(|response| response.status().as_u16());
+            let is_brief = match &outcome {
+                Ok(_) if matches!(status, Some(500 | 503 | 504)) => status != last_status,
+                Ok(_) => matches!(status, Some(408 | 429)),
+                Err(error) => !error.is_connect() && !error.is_timeout(),
+            };
+            if !is_brief {
+                return outcome;
+            }
+            last_status = status;
+            tokio::time::sleep(REGISTRY_BACKOFF.delay(failures)).await;
+        }
+        self.client.execute(request).await
     }
 
     /// Returns the `Authorization` header for a challenge, or `None` if there is nothing to try.
@@ -452,6 +481,22 @@ mod tests {
             manifest = repository.manifest("1") => assert!(!manifest.unwrap().is_empty()),
         }
         assert!(repository.used_credentials());
+    }
+
+    #[tokio::test]
+    async fn a_brief_failure_is_retried() {
+        let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for (statuses, is_pulled) in
+            [(&[429, 408, 503][..], true), (&[503, 503], false), (&[429; 5], false), (&[404], false)]
+        {
+            let remaining = Mutex::new(statuses.iter());
+            let handler = |_: &str| format!("{} X", remaining.lock().next().unwrap_or(&200));
+            let repository = repository(&registry, false);
+            tokio::select! {
+                () = serve(&registry, handler) => {}
+                manifest = repository.manifest("1") => assert_eq!(manifest.is_ok(), is_pulled, "{statuses:?}"),
+            }
+        }
     }
 
     #[test]

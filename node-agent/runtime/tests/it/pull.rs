@@ -209,9 +209,10 @@ async fn a_layer_is_downloaded_once_and_reused_only_by_authorized_pulls() {
     }
 }
 
-/// Serves an image with one layer, and breaks every connection after `bytes_max` bytes of the body.
-async fn serve_in_pieces(listener: TcpListener, layer_bytes: usize, bytes_max: usize) {
+/// Serves an image with one layer, and breaks its downloads after the numbers of bytes in `cuts`, in turn.
+async fn serve_in_pieces(listener: TcpListener, layer_bytes: usize, cuts: &[usize], has_ranges: bool) {
     let (manifest, blobs) = image(&[layer_bytes]);
+    let mut turn = 0;
     loop {
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);
         if stream.fill_buf().await.unwrap().first() != Some(&b'G') {
@@ -222,8 +223,11 @@ async fn serve_in_pieces(listener: TcpListener, layer_bytes: usize, bytes_max: u
         let blob = blobs.iter().find(|(digest, _)| request.contains(digest.as_str()));
         let body = blob.map_or(manifest.as_bytes(), |(_, blob)| blob.as_slice());
         let range = request.lines().find_map(|line| line.strip_prefix("range: bytes=")?.strip_suffix('-'));
-        let (status, body) =
-            range.map_or((200, body), |start| (206, &body[start.parse::<usize>().unwrap()..]));
+        let bytes_max = if body.len() == layer_bytes { cuts[turn % cuts.len()] } else { body.len() };
+        turn += usize::from(body.len() == layer_bytes);
+        let (status, body) = range
+            .filter(|_| has_ranges)
+            .map_or((200, body), |start| (206, &body[start.parse::<usize>().unwrap()..]));
         let head =
             format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len());
         stream.write_all(&[head.as_bytes(), &body[..body.len().min(bytes_max)]].concat()).await.unwrap();
@@ -232,13 +236,19 @@ async fn serve_in_pieces(listener: TcpListener, layer_bytes: usize, bytes_max: u
 
 #[tokio::test]
 async fn an_interrupted_download_resumes_only_while_it_makes_progress() {
-    for (bytes_max, is_pulled) in [(300_000, true), (1000, false)] {
+    for (cuts, has_ranges, is_pulled) in [
+        (&[300_000][..], true, true),
+        (&[0, 10, 300_000], true, true),
+        (&[300_000, 1 << 20], false, true),
+        (&[300_000], false, false),
+        (&[1000], true, false),
+    ] {
         let directory = tempfile::tempdir().unwrap();
         let store = Arc::new(Store::open(directory.path().to_path_buf()).unwrap());
         let puller = Puller::new(store, Vec::new(), Default::default());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let name = Reference::parse(&format!("{}/app:1", listener.local_addr().unwrap())).unwrap();
-        tokio::spawn(serve_in_pieces(listener, 1 << 20, bytes_max));
+        tokio::spawn(serve_in_pieces(listener, 1 << 20, cuts, has_ranges));
         let pulled = puller.pull(&name, None, &Mutex::default()).await.map(drop);
         assert_eq!(pulled.is_ok(), is_pulled, "{pulled:?}");
     }
