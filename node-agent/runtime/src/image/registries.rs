@@ -168,7 +168,8 @@ impl Registries {
             // A pod can name any registry, so the credentials configured for `*` are sent only to configured
             // mirrors.
             let of_node = own.or(wildcard.filter(|_| is_listed)).and_then(|config| config.auth.as_ref());
-            let of_pod = of_pod.filter(|_| is_registry || of_node.is_none()).cloned();
+            let of_pod =
+                of_pod.filter(|auth| (is_registry || of_node.is_none()) && is_for(auth, &url)).cloned();
             Endpoint {
                 mirror_of: (!is_registry).then(|| name.registry.clone()),
                 credentials: of_pod.into_iter().chain(of_node.map(Auth::for_cri)).collect(),
@@ -209,6 +210,12 @@ impl Auth {
                 .map(|text| text.clone().unwrap_or_default());
         AuthConfig { username, password, auth, identity_token, ..AuthConfig::default() }
     }
+}
+
+/// Whether a credential may be sent to `url`. A CRI client can restrict it to one server.
+fn is_for(auth: &AuthConfig, url: &Url) -> bool {
+    let is_named = |server: Url| hosts(&server).any(|one| hosts(url).any(|other| is_same(&one, &other)));
+    auth.server_address.is_empty() || api_root(&auth.server_address).is_some_and(is_named)
 }
 
 fn entry<'a, T>(all: &'a BTreeMap<String, T>, host: &str) -> Option<&'a T> {
@@ -309,6 +316,15 @@ configs:
         let skips =
             |image| registries.endpoints(&Reference::parse(image).unwrap(), None)[0].tls.insecure_skip_verify;
         assert_eq!((skips("own.example/a"), skips("direct.example/a")), (false, true));
+    }
+
+    #[test]
+    fn a_credential_with_a_server_address_is_not_sent_to_mirrors() {
+        let registries = Registries::parse("mirrors: {docker.io: {endpoint: [hub.example]}}").unwrap();
+        let auth =
+            AuthConfig { server_address: "https://index.docker.io/v1/".into(), ..AuthConfig::default() };
+        let endpoints = registries.endpoints(&Reference::parse("app").unwrap(), Some(&auth));
+        assert_eq!(endpoints.iter().map(|it| it.credentials.len()).collect::<Vec<_>>(), [0, 1]);
     }
 
     #[test]

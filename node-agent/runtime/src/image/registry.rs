@@ -181,12 +181,13 @@ impl Repository {
         let is_challenged = response.status() == StatusCode::UNAUTHORIZED;
         // Vanity domains often redirect to a public registry, which requires a token even for anonymous
         // pulls.
-        let is_own = response.url().origin() == url.origin();
+        let is_own = is_same_server(&url, response.url());
         let (url, credentials) =
             if is_own { (url, &credentials[..]) } else { (response.url().clone(), &credentials[..0]) };
         let challenge = {
             let headers = response.headers().get_all(WWW_AUTHENTICATE);
-            headers.iter().find_map(|value| Challenge::parse(value.to_str().ok()?))
+            let offered = headers.iter().filter_map(|value| Challenge::parse(value.to_str().ok()?));
+            offered.min_by_key(|challenge| *challenge == Challenge::Basic)
         };
         let Some(challenge) = challenge.filter(|_| is_challenged) else {
             return error_for_status(response).await;
@@ -225,7 +226,7 @@ impl Repository {
             let next = location.and_then(|value| response.url().join(value.to_str().ok()?).ok());
             let (Some(again), Some(next)) = (again, next) else { return Ok(response) };
             request = again;
-            if next.origin() != request.url().origin() {
+            if !is_same_server(request.url(), &next) {
                 request.headers_mut().remove(AUTHORIZATION);
             }
             *request.url_mut() = next;
@@ -273,38 +274,63 @@ impl Repository {
         let is_secure = |url: &Url| url.scheme() == "https" || url.origin() == root.origin() || is_exempt;
         let insecure = || Error::Unauthorized("the registry does not specify an HTTPS token service".into());
         let realm = parameters.get("realm").and_then(|realm| Url::parse(realm).ok());
-        let mut realm = realm.filter(is_secure).ok_or_else(insecure)?;
-        let own_scope = format!("repository:{}:pull", self.endpoint.repository);
-        let scopes = parameters.get("scope").unwrap_or(&own_scope).split(' ').map(|scope| ("scope", scope));
-        let mut fields: Vec<(&str, &str)> = scopes.collect();
-        fields.extend(parameters.get("service").map(|service| ("service", service.as_str())));
-        let request = if let Some(auth) = auth.filter(|auth| !auth.identity_token.is_empty()) {
-            let token = auth.identity_token.as_str();
-            fields.extend([
-                ("grant_type", "refresh_token"),
-                ("client_id", "kontiki"),
-                ("refresh_token", token),
-            ]);
-            let mut form = realm.clone();
-            form.query_pairs_mut().clear().extend_pairs(fields);
-            let request = self.client.post(realm).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-            request.body(form.query().unwrap_or_default().to_string())
-        } else {
-            realm.query_pairs_mut().extend_pairs(fields);
-            basic
-                .into_iter()
-                .fold(self.client.get(realm), |request, value| request.header(AUTHORIZATION, value))
-        };
-        let response = self.follow(request.timeout(REGISTRY_DOCUMENT_TIMEOUT)).await?;
-        if !is_secure(response.url()) {
-            return Err(insecure());
+        let realm = realm.filter(is_secure).ok_or_else(insecure)?;
+        let mut refusal = None;
+        for request in self.token_requests(&realm, parameters, auth) {
+            let response = self.follow(request.timeout(REGISTRY_DOCUMENT_TIMEOUT)).await?;
+            if !is_secure(response.url()) {
+                return Err(insecure());
+            }
+            match error_for_status(response).await {
+                Ok(response) => {
+                    let bytes = body(response, REGISTRY_MESSAGE_BYTES_MAX).await?;
+                    let parsed: Value = api::json::from_slice(&bytes).unwrap_or_default();
+                    let token = ["access_token", "token"]
+                        .into_iter()
+                        .find_map(|key| parsed[key].as_str().filter(|it| !it.is_empty()));
+                    return Ok(token.map(|token| format!("Bearer {token}")));
+                }
+                Err(error) => refusal = refusal.or(Some(error)),
+            }
         }
-        let bytes = body(error_for_status(response).await?, REGISTRY_MESSAGE_BYTES_MAX).await?;
-        let parsed: Value = api::json::from_slice(&bytes).unwrap_or_default();
-        let token = ["token", "access_token"]
-            .into_iter()
-            .find_map(|key| parsed[key].as_str().filter(|it| !it.is_empty()));
-        Ok(token.map(|token| format!("Bearer {token}")))
+        refusal.map_or(Ok(None), Err)
+    }
+
+    /// Returns the requests for a token, in the order to try them. A token service may support only Docker's
+    /// GET request or only the POST request of OAuth 2.0.
+    fn token_requests(
+        &self,
+        realm: &Url,
+        parameters: &BTreeMap<String, String>,
+        auth: Option<&AuthConfig>,
+    ) -> Vec<RequestBuilder> {
+        let own_scope = format!("repository:{}:pull", self.endpoint.repository);
+        let mut scopes: Vec<&str> =
+            parameters.get("scope").map_or("", String::as_str).split_whitespace().collect();
+        if !scopes.contains(&own_scope.as_str()) {
+            scopes.push(&own_scope);
+        }
+        let service = parameters.get("service").map(|service| ("service", service.as_str()));
+        let mut url = realm.clone();
+        url.query_pairs_mut().extend_pairs(scopes.iter().map(|scope| ("scope", *scope)).chain(service));
+        let get = self.client.get(url);
+        let Some(auth) = auth else { return vec![get] };
+        let post = grant(auth).map(|fields| {
+            let mut form = realm.clone();
+            form.query_pairs_mut().clear().extend_pairs(fields).extend_pairs(service);
+            form.query_pairs_mut()
+                .append_pair("scope", &scopes.join(" "))
+                .append_pair("client_id", "kontiki");
+            let request =
+                self.client.post(realm.clone()).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+            request.body(form.query().unwrap_or_default().to_string())
+        });
+        let identity = || format!("Basic {}", STANDARD.encode(format!(":{}", auth.identity_token)));
+        if !auth.identity_token.is_empty() {
+            return post.into_iter().chain([get.header(AUTHORIZATION, identity())]).collect();
+        }
+        let get = basic(auth).into_iter().fold(get, |request, value| request.header(AUTHORIZATION, value));
+        [get].into_iter().chain(post).collect()
     }
 }
 
@@ -318,21 +344,57 @@ impl Challenge {
         let mut parameters = BTreeMap::new();
         while let Some((key, after)) = rest.split_once('=') {
             let (value, next) = match after.strip_prefix('"') {
-                Some(quoted) => quoted.split_once('"')?,
-                None => after.split_once(',').unwrap_or((after, "")),
+                Some(quoted) => unquote(quoted)?,
+                None => {
+                    let (value, next) = after.split_once(',').unwrap_or((after, ""));
+                    (value.trim().to_owned(), next)
+                }
             };
-            parameters
-                .entry(key.trim_matches([',', ' ']).to_ascii_lowercase())
-                .or_insert_with(|| value.to_string());
+            parameters.entry(key.trim_matches([',', ' ', '\t']).to_ascii_lowercase()).or_insert(value);
             rest = next;
         }
         scheme.eq_ignore_ascii_case("bearer").then_some(Self::Bearer(parameters))
     }
 }
 
+/// Whether a redirect stays on its server, so that credentials may follow. It may upgrade to HTTPS.
+fn is_same_server(from: &Url, to: &Url) -> bool {
+    from.origin() == to.origin()
+        || (to.scheme() == "https" && (from.host(), from.port()) == (to.host(), to.port()))
+}
+
 async fn in_time<T>(exchange: impl Future<Output = Result<T>>) -> Result<T> {
     let late = |_| Error::RegistryUnavailable(format!("no response within {REGISTRY_DOCUMENT_TIMEOUT:?}"));
     tokio::time::timeout(REGISTRY_DOCUMENT_TIMEOUT, exchange).await.map_err(late)?
+}
+
+/// Splits text that follows an opening quote into the unescaped value and the text after the closing quote.
+fn unquote(text: &str) -> Option<(String, &str)> {
+    let (mut value, mut letters) = (String::new(), text.chars());
+    loop {
+        match letters.next()? {
+            '"' => return Some((value, letters.as_str())),
+            '\\' => value.push(letters.next()?),
+            letter => value.push(letter),
+        }
+    }
+}
+
+/// Returns the OAuth 2.0 form fields that exchange a credential for a token.
+fn grant(auth: &AuthConfig) -> Option<Vec<(&'static str, String)>> {
+    if !auth.identity_token.is_empty() {
+        return Some(vec![
+            ("grant_type", "refresh_token".into()),
+            ("refresh_token", auth.identity_token.clone()),
+        ]);
+    }
+    let pair = String::from_utf8(STANDARD.decode(basic(auth)?.strip_prefix("Basic ")?).ok()?).ok()?;
+    let (username, password) = pair.split_once(':')?;
+    Some(vec![
+        ("grant_type", "password".into()),
+        ("username", username.into()),
+        ("password", password.into()),
+    ])
 }
 
 fn basic(auth: &AuthConfig) -> Option<String> {
@@ -393,7 +455,7 @@ fn digest_mismatch(digest: &str) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncBufReadExt, BufReader};
+    use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
     use tokio::net::TcpListener;
 
     use super::*;
@@ -404,6 +466,9 @@ mod tests {
             let mut stream = BufReader::new(listener.accept().await.unwrap().0);
             let mut request = String::new();
             while !request.ends_with("\r\n\r\n") && stream.read_line(&mut request).await.unwrap() > 0 {}
+            let length = request.lines().find_map(|line| line.strip_prefix("content-length: "));
+            let mut form = vec![0; length.map_or(0, |length| length.parse().unwrap())];
+            stream.read_exact(&mut form).await.unwrap();
             let head = handler(&request);
             let text = format!("HTTP/1.1 {head}\r\nConnection: close\r\n\r\n{{\"token\":\"public\"}}");
             stream.write_all(text.as_bytes()).await.unwrap();
@@ -484,6 +549,47 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_token_is_preferred_and_requested_in_the_form_that_the_service_supports() {
+        let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let own = registry.local_addr().unwrap();
+        let password = AuthConfig { username: "ann".into(), password: "pw".into(), ..AuthConfig::default() };
+        let identity = AuthConfig { identity_token: "id".into(), ..AuthConfig::default() };
+        for (auth, method) in
+            [(&password, "GET"), (&password, "POST"), (&identity, "GET"), (&identity, "POST")]
+        {
+            let handler = |request: &str| {
+                let has_scopes =
+                    request.contains("scope=other&scope=repository%3Aa%3Apull") || method == "POST";
+                if request.contains("Bearer public")
+                    || (request.starts_with(&format!("{method} /token")) && has_scopes)
+                {
+                    return "200 X".to_string();
+                }
+                let bearer = format!("Bearer realm=\"http://{own}/token\",scope=other");
+                format!("401 X\r\nWWW-Authenticate: Basic\r\nWWW-Authenticate: {bearer}")
+            };
+            let mut repository = repository(&registry, false);
+            repository.endpoint.credentials = vec![auth.clone()];
+            tokio::select! {
+                () = serve(&registry, handler) => {}
+                manifest = repository.manifest("1") => assert!(manifest.is_ok(), "{method} {manifest:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn credentials_follow_only_an_upgrade_to_https() {
+        for (from, to, expected) in [
+            ("http://a", "https://a", true),
+            ("https://a", "http://a", false),
+            ("https://a", "https://a:8443", false),
+            ("https://a", "https://b.a", false),
+        ] {
+            assert_eq!(is_same_server(&from.parse().unwrap(), &to.parse().unwrap()), expected, "{from} {to}");
+        }
+    }
+
+    #[tokio::test]
     async fn a_brief_failure_is_retried() {
         let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
         for (statuses, is_pulled) in
@@ -505,7 +611,7 @@ mod tests {
             [("realm", "https://a/token?b=c"), ("service", "d"), ("scope", "repository:e:pull,push")];
         let expected =
             Challenge::Bearer(parameters.map(|(key, value)| (key.to_string(), value.to_string())).into());
-        let text = r#"Bearer realm="https://a/token?b=c", Service=d,scope="repository:e:pull,push""#;
+        let text = r#"Bearer realm="https://a/token?b=c", Service="\d",scope="repository:e:pull,push""#;
         assert_eq!(Challenge::parse(text), Some(expected));
         assert_eq!(Challenge::parse("BASIC realm=\"x\""), Some(Challenge::Basic));
         assert_eq!(["Negotiate", "Bearer realm=\"open", ""].map(Challenge::parse), [None, None, None]);
