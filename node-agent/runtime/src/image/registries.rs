@@ -103,6 +103,16 @@ pub struct Endpoint {
     pub tls: Tls,
 }
 
+impl Endpoint {
+    /// Returns the TLS settings for loopback addresses, if this endpoint has one. A registry there may use
+    /// plain HTTP, so its certificate is verified only if the file lists the registry or names a CA.
+    pub fn loopback_tls(&self) -> Option<Tls> {
+        let is_verified = self.is_listed || self.tls.ca_file.is_some();
+        let insecure_skip_verify = self.tls.insecure_skip_verify || !is_verified;
+        is_loopback(&self.url).then(|| Tls { insecure_skip_verify, ..self.tls.clone() })
+    }
+}
+
 impl File {
     /// Creates a reader for the first of these paths that exists.
     pub fn new(places: Vec<PathBuf>) -> Self {
@@ -325,6 +335,18 @@ configs:
             AuthConfig { server_address: "https://index.docker.io/v1/".into(), ..AuthConfig::default() };
         let endpoints = registries.endpoints(&Reference::parse("app").unwrap(), Some(&auth));
         assert_eq!(endpoints.iter().map(|it| it.credentials.len()).collect::<Vec<_>>(), [0, 1]);
+    }
+
+    #[test]
+    fn only_an_unconfigured_loopback_registry_may_have_any_certificate() {
+        let file = "{mirrors: {a.example: {endpoint: ['https://localhost:1']}}, \
+                    configs: {'localhost:2': {tls: {ca_file: /ca.pem}}}}";
+        let registries = Registries::parse(file).unwrap();
+        let skips = ["a.example/a", "localhost:2/a", "localhost:3/a", "b.example/a"].map(|image| {
+            let endpoints = registries.endpoints(&Reference::parse(image).unwrap(), None);
+            endpoints[0].loopback_tls().map(|tls| tls.insecure_skip_verify)
+        });
+        assert_eq!(skips, [Some(false), Some(false), Some(true), None]);
     }
 
     #[test]

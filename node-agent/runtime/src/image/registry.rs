@@ -18,7 +18,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::config::{self, Descriptor};
 use super::reference::is_digest;
-use super::registries::{Endpoint, is_loopback};
+use super::registries::{Endpoint, Tls, is_loopback};
 use super::store::digest_of;
 use crate::error::{Error, Result, chain};
 use crate::limits::{
@@ -38,6 +38,8 @@ const ACCEPTED: [&str; 5] = [
 /// A client for one repository at one endpoint.
 pub struct Repository {
     client: Client,
+    /// The client for loopback addresses, if the endpoint has one.
+    loopback: Option<Client>,
     endpoint: Endpoint,
     /// The last accepted `Authorization` header, and whether it was obtained with credentials.
     authorization: Mutex<Option<(String, bool)>>,
@@ -54,12 +56,15 @@ enum Challenge {
 impl Repository {
     /// Creates a client without connecting. Blocks while reading certificates.
     pub fn new(endpoint: Endpoint, proxies: &crate::Proxies) -> Result<Self> {
-        let mut client = Client::builder()
-            .tls_backend_preconfigured(super::tls::client_config(&endpoint.tls)?)
-            .user_agent(concat!("kontiki/", env!("CARGO_PKG_VERSION")))
-            .redirect(reqwest::redirect::Policy::none())
-            .connect_timeout(REGISTRY_CONNECT_TIMEOUT)
-            .read_timeout(REGISTRY_SILENCE_TIMEOUT);
+        let builder = |tls: &Tls| -> Result<reqwest::ClientBuilder> {
+            Ok(Client::builder()
+                .tls_backend_preconfigured(super::tls::client_config(tls)?)
+                .user_agent(concat!("kontiki/", env!("CARGO_PKG_VERSION")))
+                .redirect(reqwest::redirect::Policy::none())
+                .connect_timeout(REGISTRY_CONNECT_TIMEOUT)
+                .read_timeout(REGISTRY_SILENCE_TIMEOUT))
+        };
+        let mut client = builder(&endpoint.tls)?;
         let (http, https) =
             (proxies.http.as_deref().map(Proxy::http), proxies.https.as_deref().map(Proxy::https));
         for proxy in http.into_iter().chain(https) {
@@ -67,8 +72,16 @@ impl Repository {
             client = client.proxy(proxy.map_err(unavailable)?.no_proxy(exceptions));
         }
         // Bypass the proxy for loopback addresses, which would otherwise refer to the proxy's host.
-        let client = if is_loopback(&endpoint.url) { client.no_proxy() } else { client }.build();
-        Ok(Self { client: client.map_err(unavailable)?, endpoint, authorization: Mutex::default() })
+        let loopback = match endpoint.loopback_tls() {
+            Some(tls) => Some(builder(&tls)?.no_proxy().build().map_err(unavailable)?),
+            None => None,
+        };
+        Ok(Self {
+            client: client.build().map_err(unavailable)?,
+            loopback,
+            endpoint,
+            authorization: Mutex::default(),
+        })
     }
 
     /// Whether the client authenticated with credentials, in which case the content may be private.
@@ -236,10 +249,11 @@ impl Repository {
 
     /// Sends a request, and repeats it after a failure that is likely to be brief.
     async fn execute(&self, request: Request) -> reqwest::Result<Response> {
+        let client = self.loopback.as_ref().filter(|_| is_loopback(request.url())).unwrap_or(&self.client);
         let mut last_status = None;
         for failures in 1..REGISTRY_ATTEMPTS_MAX {
             let Some(attempt) = request.try_clone() else { break };
-            let outcome = self.client.execute(attempt).await;
+            let outcome = client.execute(attempt).await;
             let status = outcome.as_ref().ok().map(|response| response.status().as_u16());
             let is_brief = match &outcome {
                 Ok(_) if matches!(status, Some(500 | 503 | 504)) => status != last_status,
@@ -252,7 +266,7 @@ impl Repository {
             last_status = status;
             tokio::time::sleep(REGISTRY_BACKOFF.delay(failures)).await;
         }
-        self.client.execute(request).await
+        client.execute(request).await
     }
 
     /// Returns the `Authorization` header for a challenge, or `None` if there is nothing to try.
