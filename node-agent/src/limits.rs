@@ -121,6 +121,8 @@ pub const DELETE_RETRY: Policy = Policy::exact(Duration::from_secs(1), Duration:
 
 /// Maximum bytes in a termination message, as upstream.
 pub const TERMINATION_MESSAGE_BYTES_MAX: usize = 4_096;
+/// The bytes that a pod's containers share equally for their termination messages, as upstream.
+pub const POD_TERMINATION_MESSAGES_BYTES_MAX: usize = 12 << 10;
 /// Maximum bytes in a termination message taken from the log, as upstream.
 pub const TERMINATION_LOG_BYTES_MAX: usize = 2_048;
 /// Bytes read from the end of the log for that message. Runtimes split lines at 16 KiB, and add a prefix.

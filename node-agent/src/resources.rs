@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use api::quantity::Quantity;
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::{
+    api::core::v1::{Container, Pod, ResourceRequirements},
+    apimachinery::pkg::api::resource::Quantity as Text,
+};
 
 use crate::{
     cri::v1::LinuxContainerResources,
@@ -140,6 +143,27 @@ pub fn requested(pod: &Pod) -> Amount {
         cpu_millis: pod_request(pod, "cpu").millis(),
         memory_bytes: pod_request(pod, "memory").units(),
         pods: 1,
+    }
+}
+
+/// Returns a pod's effective requests and limits, including its overhead.
+pub fn totals(pod: &Pod) -> ResourceRequirements {
+    let all = || spec::containers(pod).map(|(_, c)| &c.resources).chain([&spec::of(pod).resources]).flatten();
+    let requested =
+        all().flat_map(|own| &own.requests).chain(&spec::of(pod).overhead).flat_map(BTreeMap::keys);
+    let requests = requested.map(|name| (name.clone(), Text(pod_request(pod, name).to_string())));
+    let limits = all().flat_map(|own| &own.limits).flat_map(BTreeMap::keys).filter_map(|name| {
+        // A container without a CPU or memory limit can use any amount, but it gets none of other resources.
+        let default = (!matches!(name.as_str(), "cpu" | "memory")).then(Quantity::default);
+        let of_containers = || peak_total(pod, |c| spec::limit(c, name).or(default));
+        let total = pod_level_limit(pod, name).or_else(of_containers)?.plus(overhead(pod, name));
+        Some((name.clone(), Text(total.to_string())))
+    });
+    let unless_empty = |amounts: BTreeMap<String, Text>| (!amounts.is_empty()).then_some(amounts);
+    ResourceRequirements {
+        requests: unless_empty(requests.collect()),
+        limits: unless_empty(limits.collect()),
+        claims: None,
     }
 }
 

@@ -126,9 +126,12 @@ pub struct Shared {
 }
 
 impl Shared {
-    /// The node's addresses.
+    /// The node's addresses. Those that a cloud provider has set on the Node take precedence.
     pub fn host_ips(&self) -> Vec<String> {
-        self.node.read().ips.clone()
+        let node = self.own_node.by_name(&self.options.node_name);
+        let provided =
+            node.and_then(|node| crate::node::cloud::host_ips(&self.options, node.status.as_ref()?));
+        provided.unwrap_or_else(|| self.node.read().ips.clone())
     }
 
     /// Returns an event recorder for a pod.
@@ -146,11 +149,6 @@ impl Shared {
             ..Default::default()
         };
         self.recorder.event(&node, kind, reason, message);
-    }
-
-    /// Whether a pod holds devices or exclusive CPUs, which cannot be reassigned until it is torn down.
-    pub fn is_exclusive_owner(&self, uid: &str) -> bool {
-        self.devices.holds(uid) || self.dra.holds(uid) || self.cpus.holds(uid)
     }
 
     /// Releases a terminated pod's node resources.

@@ -9,7 +9,7 @@
 //! | [`neighbors`] | probes of a few other nodes |
 //! | [`shutdown`] | graceful node shutdown |
 
-mod cloud;
+pub(crate) mod cloud;
 pub mod lease;
 pub mod neighbors;
 pub mod register;

@@ -4,7 +4,7 @@
 use client::clock::whole_seconds;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
 
-use super::plan::{Context, Plan};
+use super::plan::{Context, Plan, has_ended};
 use crate::spec::{self, Role};
 
 /// Types of the conditions the agent writes.
@@ -41,39 +41,65 @@ pub fn of(context: Context<'_>, plan: &Plan, status: &PodStatus, last: &PodStatu
     let pod = context.pod;
     let containers_ready = containers_ready(pod, status);
     let ready = match &context.memory.stopped {
-        // The pod has no deletion timestamp, so only this condition removes it from its Services.
-        Some(stop) if containers_ready.holds => Verdict::no(TERMINATION, stop.message.clone()),
+        // The pod has no deletion timestamp, so only this condition removes it from its Services in time.
+        Some(stop) if containers_ready.holds && stop.not_before.is_some() => {
+            Verdict::no(TERMINATION, stop.message.clone())
+        }
         _ => ready(pod, &containers_ready),
     };
-    let verdicts = [sandbox(context), initialized(pod, status), ready, containers_ready, Verdict::yes()];
+    let verdicts =
+        [sandbox(context), initialized(pod, status, last), ready, containers_ready, Verdict::yes()];
     let condition = |(r#type, verdict): (&str, Verdict)| condition(context, r#type, verdict, last);
-    let transient = TRANSIENT.into_iter().chain([DISRUPTED]).zip(transient(context, plan));
+    let transient = TRANSIENT.into_iter().chain([DISRUPTED]).zip(transient(context, plan, status));
     let transient = transient.filter_map(|(r#type, verdict)| Some((r#type, verdict?)));
     let restarting = spec::may_restart_all(pod).then(|| (RESTARTING, restarting(plan, status)));
     let mut all: Vec<PodCondition> =
         OWNED.into_iter().zip(verdicts).chain(transient).chain(restarting).map(condition).collect();
-    if let (Some(requested), Some(pending)) =
-        (&context.memory.resize.pending, all.iter_mut().find(|c| c.type_ == TRANSIENT[0]))
-    {
-        // Report the pod generation that first requested the resize, even if later generations request the
-        // same resources.
-        pending.observed_generation = requested.generation;
+    for resize in all.iter_mut().filter(|c| TRANSIENT.contains(&c.type_.as_str())) {
+        date_resize(context, resize, last);
     }
     all
 }
 
+/// Sets the generation and the times of a resize condition.
+fn date_resize(context: Context<'_>, resize: &mut PodCondition, last: &PodStatus) {
+    let before = last.conditions.iter().flatten().find(|c| c.type_ == resize.type_);
+    match (&context.memory.resize.pending, before) {
+        // Report the pod generation that first requested the resize, even if later generations request the
+        // same resources.
+        (Some(requested), _) if resize.type_ == TRANSIENT[0] => {
+            resize.observed_generation = requested.generation
+        }
+        // The resize in progress is not the one that the newest generation requests.
+        (Some(_), Some(before)) => resize.observed_generation = before.observed_generation,
+        _ => {}
+    }
+    let now = Some(whole_seconds(context.now));
+    if before.is_some_and(|before| before.reason != resize.reason) {
+        resize.last_transition_time.clone_from(&now);
+    }
+    // The probe time advances only with another change, which saves writes.
+    resize.last_probe_time = before.and_then(|before| before.last_probe_time.clone());
+    if before != Some(&*resize) {
+        resize.last_probe_time = now;
+    }
+}
+
 /// Evaluates the [`TRANSIENT`] conditions in order, followed by [`DISRUPTED`].
-fn transient(context: Context<'_>, plan: &Plan) -> [Option<Verdict>; 3] {
+fn transient(context: Context<'_>, plan: &Plan, status: &PodStatus) -> [Option<Verdict>; 3] {
     let memory = context.memory;
     let holds = |reason, message| Verdict { holds: true, reason, message };
+    if has_ended(status) {
+        let disrupted = memory.stopped.as_ref().filter(|stop| stop.is_disruption);
+        return [None, None, disrupted.map(|stop| holds(TERMINATION, stop.message.clone()))];
+    }
     let pending =
         memory.resize.pending.as_ref().map(|requested| holds(requested.reason, requested.message.clone()));
     let resizing = plan.resizing.then(|| match &memory.resize.error {
         Some(why) => holds("Error", why.clone()),
         None => Verdict::yes(),
     });
-    let disrupted = memory.stopped.as_ref().filter(|stop| stop.is_disruption);
-    [pending, resizing, disrupted.map(|stop| holds(TERMINATION, stop.message.clone()))]
+    [pending, resizing, None]
 }
 
 fn restarting(plan: &Plan, status: &PodStatus) -> Verdict {
@@ -92,6 +118,11 @@ fn restarting(plan: &Plan, status: &PodStatus) -> Verdict {
 /// Whether the Ready condition is true.
 pub fn is_ready(status: &PodStatus) -> bool {
     status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True")
+}
+
+/// Whether the Initialized condition is true, which it then remains.
+pub(super) fn is_initialized(status: &PodStatus) -> bool {
+    status.conditions.iter().flatten().any(|c| c.type_ == "Initialized" && c.status == "True")
 }
 
 fn condition(context: Context<'_>, r#type: &str, verdict: Verdict, last: &PodStatus) -> PodCondition {
@@ -121,7 +152,7 @@ fn names<'a>(statuses: impl Iterator<Item = &'a ContainerStatus>) -> String {
     format!("[{}]", names.join(" "))
 }
 
-fn initialized(pod: &Pod, status: &PodStatus) -> Verdict {
+fn initialized(pod: &Pod, status: &PodStatus, last: &PodStatus) -> Verdict {
     if status.phase.as_deref() == Some("Succeeded") {
         return Verdict { holds: true, reason: "PodCompleted", message: String::new() };
     }
@@ -132,7 +163,7 @@ fn initialized(pod: &Pod, status: &PodStatus) -> Verdict {
         _ => !s.ready && !begun,
     };
     let left: Vec<&ContainerStatus> = rows.iter().filter(incomplete).collect();
-    if left.is_empty() {
+    if left.is_empty() || is_initialized(last) {
         return Verdict::yes();
     }
     let message = format!("containers with incomplete status: {}", names(left.into_iter()));

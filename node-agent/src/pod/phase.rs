@@ -34,31 +34,45 @@ impl Phase {
     }
 }
 
-/// Computes the phase, which never regresses from `last`. `stopped` means that the agent decided to stop the
-/// pod; `stopping` means that it is terminating for any reason.
+/// How far a pod has come, apart from its containers' statuses.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Progress {
+    /// Whether a regular container has been created in the current sandbox.
+    pub is_initialized: bool,
+    /// Whether the pod is terminating for any reason.
+    pub is_stopping: bool,
+    /// Whether the agent decided to stop the pod.
+    pub is_stopped_by_agent: bool,
+}
+
+/// Computes the phase. A terminal `last` phase is final, but a running pod is `Pending` again while its init
+/// containers run again.
 pub fn of(
     pod: &Pod,
     init: &[ContainerStatus],
     regular: &[ContainerStatus],
-    stopped: bool,
-    stopping: bool,
+    progress: Progress,
     last: Option<&str>,
 ) -> Phase {
     match last {
         Some("Succeeded") => return Phase::Succeeded,
         Some("Failed") => return Phase::Failed,
-        _ if stopped && !init.iter().chain(regular).any(is_running) => return Phase::Failed,
+        _ if progress.is_stopped_by_agent && !init.iter().chain(regular).any(is_running) => {
+            return Phase::Failed;
+        }
         _ => {}
     }
     let counts = Counts::of(pod, regular);
     let is_sidecar_running =
         spec::init(pod).iter().zip(init).any(|(c, status)| spec::is_sidecar(c) && is_running(status));
-    let phase = match initialization(pod, init) {
+    let has_outcome = progress.is_stopping && counts.running + counts.stopped > 0;
+    match initialization(pod, init, progress) {
         Initialization::Failed => Phase::Failed,
-        Initialization::Pending if counts.running + counts.stopped == 0 => Phase::Pending,
-        Initialization::Pending | Initialization::Done => from_counts(&counts, is_sidecar_running, stopping),
-    };
-    if phase == Phase::Pending && last == Some("Running") { Phase::Running } else { phase }
+        Initialization::Pending if !has_outcome => Phase::Pending,
+        Initialization::Pending | Initialization::Done => {
+            from_counts(&counts, is_sidecar_running, progress.is_stopping)
+        }
+    }
 }
 
 /// Returns the phase of a pod that cannot be reported as terminal yet, because a container still runs or may
@@ -78,22 +92,25 @@ enum Initialization {
     Failed,
 }
 
-fn initialization(pod: &Pod, init: &[ContainerStatus]) -> Initialization {
+fn initialization(pod: &Pod, init: &[ContainerStatus], progress: Progress) -> Initialization {
     let mut outcome = Initialization::Done;
     for (container, status) in spec::init(pod).iter().zip(init) {
-        let state = status.state.clone().unwrap_or_default();
-        if spec::is_sidecar(container) {
-            if !status.started.unwrap_or(false) && state.terminated.is_none() {
-                outcome = Initialization::Pending;
-            }
-            continue;
-        }
-        match state.terminated {
-            Some(end) if end.exit_code == 0 => {}
-            Some(end) if !spec::restarts_after(pod, container, end.exit_code) => {
+        let is_sidecar = spec::is_sidecar(container);
+        let has_ended_before = status.last_state.as_ref().is_some_and(|state| state.terminated.is_some());
+        let is_pending = match status.state.as_ref().and_then(|state| state.terminated.as_ref()) {
+            Some(end)
+                if !is_sidecar
+                    && end.exit_code != 0
+                    && !spec::restarts_after(pod, container, end.exit_code) =>
+            {
                 return Initialization::Failed;
             }
-            Some(_) | None => outcome = Initialization::Pending,
+            Some(_) => false,
+            None if is_sidecar && (progress.is_initialized || status.started == Some(true)) => false,
+            None => is_running(status) || !has_ended_before,
+        };
+        if is_pending {
+            outcome = Initialization::Pending;
         }
     }
     outcome
@@ -155,7 +172,7 @@ fn from_counts(counts: &Counts, is_sidecar_running: bool, stopping: bool) -> Pha
 mod tests {
     use serde_json::{Value, json};
 
-    use super::{Phase, of};
+    use super::{Phase, Progress, of};
 
     const RUN: &str = "running";
     const WAIT: &str = "waiting";
@@ -184,7 +201,7 @@ mod tests {
         let decode = |states: &[&str]| {
             states.iter().map(|s| serde_json::from_value(status(s)).unwrap()).collect::<Vec<_>>()
         };
-        of(&pod, &decode(init), &decode(regular), false, false, Some(last))
+        of(&pod, &decode(init), &decode(regular), Progress::default(), Some(last))
     }
 
     #[test]
@@ -214,9 +231,9 @@ mod tests {
     }
 
     #[test]
-    fn phases_never_regress() {
+    fn only_terminal_phases_are_final() {
         assert_eq!(phase("Always", &[], &[RUN], "Failed"), Phase::Failed);
         assert_eq!(phase("Never", &[], &["1"], "Succeeded"), Phase::Succeeded);
-        assert_eq!(phase("Always", &[RUN], &[WAIT], "Running"), Phase::Running);
+        assert_eq!(phase("Always", &[RUN], &["255"], "Running"), Phase::Pending);
     }
 }

@@ -26,10 +26,8 @@ use super::conditions;
 use crate::{limits, spec};
 
 /// Status fields that the agent always writes in full.
-const FIELDS: [&str; 13] = [
+const FIELDS: [&str; 11] = [
     "phase",
-    "reason",
-    "message",
     "hostIP",
     "podIP",
     "startTime",
@@ -53,6 +51,8 @@ pub struct Handle {
 #[derive(Default)]
 struct Shared {
     pods: Mutex<BTreeMap<String, Entry>>,
+    /// The UIDs of mirror pods, by the UIDs of their static pods. Locked after `pods`.
+    mirrors: Mutex<BTreeMap<String, String>>,
     work: Notify,
     written: Notify,
 }
@@ -68,8 +68,10 @@ struct Entry {
     written_revision: u64,
     /// The newest version of the Pod that the watch delivered while a status write was pending.
     observed: Option<Arc<Pod>>,
-    /// Delays writes until this time, while the status [`is_starting`] or after it was rejected.
+    /// Delays writes until this time, while the status [`is_starting`] or after a failure.
     held_until: Option<Instant>,
+    /// The number of consecutive failed writes.
+    failures: u32,
 }
 
 /// A JSON-encoded status, which uses a tenth of the memory of the parsed form.
@@ -78,6 +80,11 @@ type Encoded = Arc<str>;
 impl Entry {
     fn is_due(&self) -> bool {
         self.written != self.desired
+    }
+
+    fn back_off(&mut self) {
+        self.failures = self.failures.saturating_add(1);
+        self.held_until = Some(Instant::now() + retry::REQUEST.delay(self.failures));
     }
 
     /// Adopts a newer status from another writer as the baseline for diffs, unless a write is pending.
@@ -132,11 +139,10 @@ impl Handle {
             written_revision: 0,
             observed: None,
             held_until: Some(Instant::now() + limits::STATUS_HOLD),
+            failures: 0,
         });
-        if !is_starting(status) {
-            entry.held_until = None;
-        }
         if entry.desired != desired {
+            entry.held_until = entry.held_until.filter(|_| is_starting(status));
             entry.desired = desired;
             self.shared.work.notify_one();
         }
@@ -152,6 +158,20 @@ impl Handle {
                 self.shared.work.notify_one();
             }
         }
+    }
+
+    /// Sets the UIDs of the mirror pods, by the UIDs of their static pods. Without a mirror pod, a status is
+    /// not written, because another pod may have the name.
+    pub fn set_mirrors(&self, mirrors: BTreeMap<String, String>) {
+        let mut pods = self.shared.pods.lock();
+        let mut known = self.shared.mirrors.lock();
+        for (uid, mirror) in &mirrors {
+            if let Some(entry) = pods.get_mut(uid).filter(|_| known.get(uid) != Some(mirror)) {
+                (entry.written, entry.held_until) = (encode(&PodStatus::default()), None);
+                self.shared.work.notify_one();
+            }
+        }
+        *known = mirrors;
     }
 
     /// Forgets a pod.
@@ -196,7 +216,7 @@ impl Handle {
         self.shared.pods.lock().values().filter_map(|entry| entry.held_until).min()
     }
 
-    /// Writes all pending statuses. Returns false if any write failed.
+    /// Writes all pending statuses. Returns false if a whole batch failed.
     async fn write_all(&self, client: &client::Client) -> bool {
         let mut tried = BTreeSet::new();
         let mut complete = true;
@@ -211,7 +231,7 @@ impl Handle {
             match client.objects().batch(writes, client.write_options()).await {
                 Ok(outcomes) => {
                     for ((uid, desired, _), outcome) in batch.into_iter().zip(outcomes) {
-                        complete &= self.settle(&uid, desired, outcome.map(|pod| revision_of(&pod)));
+                        self.settle(&uid, desired, outcome.map(|pod| revision_of(&pod)));
                     }
                 }
                 Err(status) => {
@@ -226,7 +246,9 @@ impl Handle {
     fn next_batch(&self, tried: &BTreeSet<String>) -> Vec<(String, Encoded, Write)> {
         let mut pods = self.shared.pods.lock();
         let now = Instant::now();
-        for entry in pods.values_mut() {
+        let mirrors = self.shared.mirrors.lock();
+        // The hold of a pod that has had its turn must remain, because its end starts the next round.
+        for (_, entry) in pods.iter_mut().filter(|(uid, _)| !tried.contains(*uid)) {
             entry.held_until = entry.held_until.filter(|end| *end > now);
         }
         let fresh = pods
@@ -244,11 +266,11 @@ impl Handle {
                 self.mark_written(entry, desired);
                 return None;
             };
-            let meta = if entry.is_static { json!({}) } else { json!({ "uid": uid }) };
-            let body = json!({"metadata": meta, "status": status}).to_string();
+            let api_uid = if entry.is_static { mirrors.get(uid)? } else { uid };
+            let body = json!({"metadata": {"uid": api_uid}, "status": status}).to_string();
             if body.len() > limits::STATUS_BYTES_MAX {
                 warn!(uid = uid.as_str(), bytes = body.len(), "a pod's status is too large to be written");
-                entry.held_until = Some(now + retry::REQUEST.max());
+                entry.back_off();
                 return None;
             }
             bytes += body.len();
@@ -266,31 +288,27 @@ impl Handle {
         }
     }
 
-    /// Records the result of a write. Returns false if all pending writes must be retried after a backoff.
-    fn settle(&self, uid: &str, desired: Encoded, outcome: Result<u64, api::Status>) -> bool {
+    /// Records the result of a write. A failure delays only this pod, because a webhook, a policy or the
+    /// pod's own status can be the cause.
+    fn settle(&self, uid: &str, desired: Encoded, outcome: Result<u64, api::Status>) {
         let mut pods = self.shared.pods.lock();
         match outcome {
             Ok(revision) => {
                 if let Some(entry) = pods.get_mut(uid) {
-                    entry.written_revision = revision;
+                    (entry.written_revision, entry.failures) = (revision, 0);
                     self.mark_written(entry, desired);
                 }
-                true
             }
             // The pod is gone: its status no longer matters.
             Err(status) if status.is(Reason::NotFound) => {
                 debug!(uid, error = %status, "dropping the status of a deleted pod");
                 pods.remove(uid);
-                true
             }
             Err(status) => {
                 warn!(uid, error = %status, "a pod's status could not be written");
-                // A pod can make its own status invalid or too large, which must not delay other pods.
-                let is_rejected = matches!(status.code, 400 | 413 | 422);
-                if let Some(entry) = pods.get_mut(uid).filter(|_| is_rejected) {
-                    entry.held_until = Some(Instant::now() + retry::REQUEST.max());
+                if let Some(entry) = pods.get_mut(uid) {
+                    entry.back_off();
                 }
-                is_rejected
             }
         }
     }
@@ -334,6 +352,14 @@ fn diff(written: &Value, desired: &Value) -> Option<Value> {
             patch.insert(field.to_owned(), after);
         }
     }
+    // Another writer's reason and message last until the phase changes.
+    let is_reset = patch.contains_key("phase") || is_resumed(written, desired);
+    for field in ["reason", "message"] {
+        let after = value(desired, field);
+        if is_reset || (!after.is_null() && after != value(written, field)) {
+            patch.insert(field.to_owned(), after);
+        }
+    }
     for field in ADDRESSES {
         let (before, after) = (value(written, field), value(desired, field));
         if before != after {
@@ -345,6 +371,13 @@ fn diff(written: &Value, desired: &Value) -> Option<Value> {
         patch.insert("conditions".into(), Value::Array(conditions));
     }
     (!patch.is_empty()).then_some(Value::Object(patch))
+}
+
+/// Whether a pod runs again although its status says that the agent is stopping it. Earlier versions reported
+/// that before the pod had stopped.
+fn is_resumed(written: &Value, desired: &Value) -> bool {
+    let is_ours = |c: &Value| c["type"] == conditions::DISRUPTED && c["reason"] == conditions::TERMINATION;
+    desired["reason"].is_null() && written["conditions"].as_array().is_some_and(|all| all.iter().any(is_ours))
 }
 
 fn value(status: &Value, field: &str) -> Value {
@@ -377,11 +410,8 @@ fn changed_conditions(written: &Value, desired: &Value) -> Vec<Value> {
     let own = types.map(|t| (of(written, t), of(desired, t)));
     let (pairs, gone): (Vec<_>, Vec<_>) = own.partition(|(_, after)| !after.is_null());
     let is_ours = |before: &Value| {
-        // A disruption by the agent lasts as long as the status has a reason.
-        let is_resumed = before["type"] == conditions::DISRUPTED
-            && before["reason"] == conditions::TERMINATION
-            && desired["reason"].is_null();
-        is_resumed || conditions::TRANSIENT.iter().any(|t| before["type"] == **t)
+        (before["type"] == conditions::DISRUPTED && is_resumed(written, desired))
+            || conditions::TRANSIENT.iter().any(|t| before["type"] == **t)
     };
     let gone = gone.into_iter().filter(|(before, _)| is_ours(before));
     let gone: Vec<Value> =
@@ -463,16 +493,29 @@ mod tests {
         for _ in 0..3 {
             let mut uids = String::new();
             for (uid, status, _) in reporter.next_batch(&BTreeSet::new()) {
-                let outcome =
-                    if uid == "b" { Err(api::Status::bad_request("too many items")) } else { Ok(5) };
-                assert!(reporter.settle(&uid, status, outcome), "no backoff for the whole node");
+                let outcome = if uid == "b" { Err(api::Status::internal("a webhook failed")) } else { Ok(5) };
+                reporter.settle(&uid, status, outcome);
                 uids.push_str(&uid);
             }
             batches.push(uids);
         }
         assert_eq!(batches, ["bc", "d", ""]);
-        tokio::time::sleep_until(reporter.next_end_of_hold().unwrap()).await;
+        tokio::time::sleep(retry::REQUEST.max()).await;
         assert_eq!(reporter.next_batch(&BTreeSet::new())[0].0, "b");
+    }
+
+    #[test]
+    fn the_status_of_a_static_pod_is_written_only_to_its_mirror_pod() {
+        let pod = json!({"metadata": {"uid": "u", "annotations": {(crate::manifest::SOURCE): "file"}}});
+        let reporter = Handle::default();
+        let status = PodStatus { phase: Some("Running".into()), ..PodStatus::default() };
+        reporter.report(&serde_json::from_value(pod).unwrap(), &status);
+        assert!(reporter.next_batch(&BTreeSet::new()).is_empty());
+        reporter.set_mirrors([("u".to_owned(), "mirror".to_owned())].into());
+        let Write::Patch(_, _, body) = reporter.next_batch(&BTreeSet::new()).remove(0).2 else {
+            panic!("no patch")
+        };
+        assert!(String::from_utf8_lossy(&body).contains(r#""uid":"mirror""#));
     }
 
     #[test]
@@ -480,10 +523,14 @@ mod tests {
         let written = json!({"phase": "Pending", "hostIP": "1.1.1.1", "nominatedNodeName": "x",
             "conditions": [{"type": "Ready", "status": "False", "reason": "ContainersNotReady"}, {"type": "Gate"}]});
         assert_eq!(diff(&written, &written), None);
+        assert_eq!(diff(&json!({"phase": "Running", "reason": "Other"}), &json!({"phase": "Running"})), None);
         let mut desired = written.clone();
         desired["phase"] = json!("Running");
         desired["nominatedNodeName"] = Value::Null;
-        assert_eq!(diff(&written, &desired), Some(json!({"phase": "Running"})));
+        assert_eq!(
+            diff(&written, &desired),
+            Some(json!({"phase": "Running", "reason": null, "message": null}))
+        );
         desired["conditions"] = json!([{"type": "Ready", "status": "True"}]);
         let patch = diff(&written, &desired).unwrap();
         assert_eq!(patch["conditions"], json!([{"type": "Ready", "status": "True", "reason": null}]));

@@ -3,24 +3,19 @@
 //! Rules and messages match the kubelet's `convertToAPIContainerStatuses`: a container awaiting a restart
 //! reports a waiting reason, with its last termination in `lastState`.
 
-use std::collections::BTreeMap;
-
 use client::clock::whole_seconds;
 use jiff::Timestamp;
-use k8s_openapi::{
-    api::core::v1::{
-        Container as ContainerSpec, ContainerState, ContainerStateRunning, ContainerStateTerminated,
-        ContainerStateWaiting, ContainerStatus, HostIP, Pod, PodIP, PodStatus, VolumeMount,
-        VolumeMountStatus,
-    },
-    apimachinery::pkg::api::resource::Quantity,
+use k8s_openapi::api::core::v1::{
+    Container as ContainerSpec, ContainerState, ContainerStateRunning, ContainerStateTerminated,
+    ContainerStateWaiting, ContainerStatus, HostIP, Pod, PodIP, PodStatus, ResourceRequirements, VolumeMount,
+    VolumeMountStatus,
 };
 
 use super::{
     conditions,
     observed::{Container, State},
     phase::{self, Phase},
-    plan::{Context, Key, Plan},
+    plan::{Context, Key, Plan, has_ended},
     resources,
 };
 use crate::{
@@ -53,50 +48,51 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
         rows.push(container(context, plan, node, role, c, before));
     }
     let mut ephemeral = ephemeral(context, plan, node, last);
-    // The kubelet always writes `lastState`, and clients that read plain JSON rely on the key.
-    for row in init.iter_mut().chain(&mut regular).chain(&mut ephemeral) {
-        row.last_state.get_or_insert_default();
-    }
     let stop = context.memory.stopped.as_ref().or(plan.stop.as_ref());
     // A rejected pod has no container statuses, not even waiting ones.
-    let is_refused =
-        stop.is_some() && context.observed.containers.is_empty() && last.container_statuses.is_none();
-    let stored = spec::status(pod);
-    let phase = match phase::of(pod, &init, &regular, stop.is_some(), plan.stopping, last.phase.as_deref()) {
-        // A terminal phase in the API is final, even if another writer set it while containers run.
-        _ if stored.phase.as_deref() == Some("Succeeded") => Phase::Succeeded,
-        _ if stored.phase.as_deref() == Some("Failed") => Phase::Failed,
-        // The deleted pod has been torn down, so containers that have not started never will. Report a
-        // terminal phase, because the Job controller waits for one.
-        phase if plan.finished && spec::is_deleting(pod) && !phase.is_terminal() => Phase::Failed,
-        phase if phase.is_terminal() && (plan.interrupted || may_still_run(context)) => {
-            phase::interrupted_phase(last.phase.as_deref())
+    let is_refused = (stop.is_some() || has_ended(last))
+        && context.observed.containers.is_empty()
+        && last.container_statuses.is_none();
+    let phase = current_phase(context, plan, &init, &regular, last);
+    if phase.is_terminal() {
+        terminate_waiting(pod, last, &mut init, &mut regular);
+    }
+    let message_bytes_max =
+        limits::POD_TERMINATION_MESSAGES_BYTES_MAX / (init.len() + regular.len() + ephemeral.len()).max(1);
+    for row in init.iter_mut().chain(&mut regular).chain(&mut ephemeral) {
+        // The kubelet always writes `lastState`, and clients that read plain JSON rely on the key.
+        row.last_state.get_or_insert_default();
+        let states = row.state.iter_mut().chain(&mut row.last_state);
+        for message in states.filter_map(|state| state.terminated.as_mut()?.message.as_mut()) {
+            message.truncate(message.floor_char_boundary(message_bytes_max));
         }
-        phase => phase,
-    };
+    }
+    let totals = resources::totals(pod);
     let mut status = PodStatus {
         phase: Some(phase.as_str().to_owned()),
         qos_class: Some(resources::qos(pod).as_str().to_owned()),
-        allocated_resources: allocated(pod).filter(|_| !is_refused),
-        resources: context.memory.resize.pod_level.clone(),
+        allocated_resources: totals.requests.clone().filter(|_| !is_refused),
+        resources: (!is_refused).then(|| applied(context, plan, last, totals)),
         observed_generation: pod.metadata.generation,
         start_time: last.start_time.clone().or_else(|| Some(whole_seconds(context.now))),
         host_ip: node.ips.first().cloned(),
         host_ips: Some(node.ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect()),
-        // A pod runs again if a reboot interrupts its termination, and the earlier reason no longer applies.
-        reason: stop.map(|s| s.reason.clone()).or_else(|| last.reason.clone().filter(|_| plan.stopping)),
-        message: stop.map(|s| s.message.clone()).or_else(|| last.message.clone().filter(|_| plan.stopping)),
         init_container_statuses: (!init.is_empty() && !is_refused).then_some(init),
         container_statuses: (!is_refused).then_some(regular),
         ephemeral_container_statuses: (!ephemeral.is_empty()).then_some(ephemeral),
         ..PodStatus::default()
     };
-    if spec::is_terminal(pod) {
-        status.reason = status.reason.or_else(|| stored.reason.clone());
-        status.message = status.message.or_else(|| stored.message.clone());
+    if phase.is_terminal() {
+        let earlier = [last, spec::status(pod)].into_iter().find(|s| has_ended(s) && s.reason.is_some());
+        status.reason = stop.map(|s| s.reason.clone()).or_else(|| earlier?.reason.clone());
+        status.message = stop.map(|s| s.message.clone()).or_else(|| earlier?.message.clone());
     }
-    addresses(context, node, phase, last, &mut status);
+    addresses(context, plan, node, last, &mut status);
     status.conditions = Some(conditions::of(context, plan, &status, last));
+    // The messages of the conditions use the order of the spec, so sort last.
+    for rows in status.container_statuses.iter_mut().chain(&mut status.ephemeral_container_statuses) {
+        rows.sort_by(|a, b| a.name.cmp(&b.name));
+    }
     if is_refused {
         (status.host_ip, status.host_ips, status.pod_ip, status.pod_ips) = (None, None, None, None);
         status
@@ -107,21 +103,100 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
     status
 }
 
+fn current_phase(
+    context: Context<'_>,
+    plan: &Plan,
+    init: &[ContainerStatus],
+    regular: &[ContainerStatus],
+    last: &PodStatus,
+) -> Phase {
+    let Context { pod, observed, memory, .. } = context;
+    let is_in_sandbox = |c: &ContainerSpec| {
+        observed.sandboxes.first().is_some_and(|s| observed.newest_in(&s.id, &c.name).is_some())
+    };
+    let progress = phase::Progress {
+        is_initialized: spec::regular(pod).iter().any(is_in_sandbox),
+        is_stopping: plan.stopping,
+        is_stopped_by_agent: memory.stopped.is_some() || plan.stop.is_some(),
+    };
+    let stored = spec::status(pod).phase.as_deref();
+    match phase::of(pod, init, regular, progress, last.phase.as_deref()) {
+        // A terminal phase in the API is final, even if another writer set it while containers run.
+        _ if stored == Some("Succeeded") => Phase::Succeeded,
+        _ if stored == Some("Failed") => Phase::Failed,
+        // The deleted pod has been torn down, so containers that have not started never will. Report a
+        // terminal phase, because the Job controller waits for one.
+        phase if plan.finished && spec::is_deleting(pod) && !phase.is_terminal() => Phase::Failed,
+        phase
+            if phase.is_terminal()
+                && (plan.interrupted || may_still_run(context) || is_releasing(context, plan)) =>
+        {
+            phase::interrupted_phase(last.phase.as_deref())
+        }
+        phase => phase,
+    }
+}
+
+/// Whether a stopping pod still holds its address, host ports or ResourceClaims, which a terminal phase
+/// offers to other pods. A sandbox that cannot be stopped does not keep the pod's controller waiting.
+fn is_releasing(Context { observed, memory, .. }: Context<'_>, plan: &Plan) -> bool {
+    let is_awaited = |id: &String| {
+        !memory.has_stopped(id) && memory.due.failures(&Key::StopSandbox(id.clone())) < limits::KILL_ATTEMPTS
+    };
+    plan.stopping
+        && !plan.finished
+        && (memory.holds_claims || observed.sandboxes.iter().any(|s| is_awaited(&s.id)))
+}
+
+/// Reports the containers that a terminal pod was trying to start as lost, because a Job's failure policy
+/// needs an exit code. Containers whose turn never came remain waiting.
+fn terminate_waiting(
+    pod: &Pod,
+    last: &PodStatus,
+    init: &mut [ContainerStatus],
+    regular: &mut [ContainerStatus],
+) {
+    let is_waiting = |row: &ContainerStatus| row.state.as_ref().is_some_and(|state| state.waiting.is_some());
+    let has_run = |row: &ContainerStatus| {
+        !is_waiting(row) || row.last_state.as_ref().is_some_and(|s| s.terminated.is_some())
+    };
+    let is_initialized = conditions::is_initialized(last)
+        || regular.iter().any(has_run)
+        || spec::init(pod).last().zip(init.last()).is_none_or(|(c, row)| !spec::is_sidecar(c) && row.ready);
+    let reached = init.iter().rposition(has_run).unwrap_or(0) + 1;
+    for row in init.iter_mut().take(reached).chain(regular.iter_mut().filter(|_| is_initialized)) {
+        if is_waiting(row) {
+            row.state = Some(lost_state(row.container_id.clone()));
+        }
+    }
+}
+
 /// Whether a container is running, or its start is in progress, or has timed out and can take effect until
 /// its sandbox stops. A terminal phase frees the pod's resources and ends its right to a grace period.
 pub(super) fn may_still_run(Context { observed, memory, .. }: Context<'_>) -> bool {
     let mut live = observed.sandboxes.iter().filter(|s| !memory.has_stopped(&s.id));
-    observed.containers.iter().any(|c| c.state == State::Running)
+    observed.running().next().is_some()
         || memory.busy.iter().any(|key| matches!(key, Key::Start(_)))
         || live.any(|s| observed.containers.iter().any(|c| c.state == State::Created && c.sandbox_id == s.id))
 }
 
-/// Returns the pod's total allocation of each requested resource.
-fn allocated(pod: &Pod) -> Option<BTreeMap<String, Quantity>> {
-    let all = spec::containers(pod).map(|(_, c)| &c.resources).chain([&spec::of(pod).resources]).flatten();
-    let names = all.filter_map(|own| own.requests.as_ref()).flat_map(BTreeMap::keys);
-    let amounts = names.map(|name| (name.clone(), Quantity(resources::pod_request(pod, name).to_string())));
-    Some(amounts.collect::<BTreeMap<_, _>>()).filter(|amounts| !amounts.is_empty())
+/// Returns the resources that apply to the pod as a whole, given the totals of its allocation.
+fn applied(
+    context: Context<'_>,
+    plan: &Plan,
+    last: &PodStatus,
+    totals: ResourceRequirements,
+) -> ResourceRequirements {
+    let before_resize = || last.resources.clone().filter(|_| plan.resizing);
+    context.memory.resize.pod_level.clone().or_else(before_resize).unwrap_or(totals)
+}
+
+/// Keeps the first address of each IP family. The family of `primary`, or else of the first address, leads.
+pub fn one_per_family(mut ips: Vec<String>, primary: Option<&str>) -> Vec<String> {
+    let is_v6 = primary.or(ips.first().map(String::as_str)).is_some_and(|ip| ip.contains(':'));
+    ips.sort_by_key(|ip| ip.contains(':') != is_v6);
+    ips.dedup_by_key(|ip| ip.contains(':'));
+    ips
 }
 
 /// Returns the statuses of ephemeral containers, which are never ready.
@@ -134,7 +209,7 @@ fn ephemeral(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus) -
     spec::ephemeral(context.pod).iter().map(row).collect()
 }
 
-fn addresses(context: Context<'_>, node: &Node, phase: Phase, last: &PodStatus, status: &mut PodStatus) {
+fn addresses(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus, status: &mut PodStatus) {
     let ips = if spec::host_network(context.pod) {
         node.ips.clone()
     } else {
@@ -143,7 +218,7 @@ fn addresses(context: Context<'_>, node: &Node, phase: Phase, last: &PodStatus, 
     if !ips.is_empty() {
         status.pod_ip = ips.first().cloned();
         status.pod_ips = Some(ips.into_iter().map(|ip| PodIP { ip }).collect());
-    } else if phase.is_terminal() || context.memory.removed || spec::is_deleting(context.pod) {
+    } else if plan.stopping || has_ended(status) {
         status.pod_ip.clone_from(&last.pod_ip);
         status.pod_ips.clone_from(&last.pod_ips);
     }
@@ -158,7 +233,7 @@ fn container(
     before: Option<&ContainerStatus>,
 ) -> ContainerStatus {
     let seen = context.observed.newest(&container.name);
-    let Some(seen) = seen else { return absent_status(context, plan, container, before) };
+    let Some(seen) = seen else { return absent_status(context, plan, role, container, before) };
     let given = || container.resources.clone().unwrap_or_default();
     let mut status = ContainerStatus {
         name: container.name.clone(),
@@ -181,8 +256,14 @@ fn container(
     };
     let previous = context.observed.previous(&container.name).filter(|p| p.state == State::Exited);
     status.last_state = previous.map(|p| terminated(node, p)).or_else(|| {
-        before.filter(|b| b.restart_count == status.restart_count).and_then(|b| b.last_state.clone())
+        let before = before?;
+        let is_replaced = before.container_id != status.container_id;
+        let end = before.state.clone().filter(|state| is_replaced && state.terminated.is_some());
+        end.or_else(|| before.last_state.clone())
     });
+    if let Some(before) = before.filter(|before| before.container_id == status.container_id) {
+        status.restart_count = status.restart_count.max(before.restart_count);
+    }
     let has_hook = container.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
     match seen.state {
         // A container runs only once its postStart hook has returned.
@@ -201,8 +282,8 @@ fn container(
         }
         State::Created => status.state = Some(initial_state(context.pod)),
         State::Unknown => {
-            let gone = || Some(lost_state(Some(id_of(node, seen)), "The container could not be located"));
-            status.state = before.and_then(|b| b.state.clone()).or_else(gone);
+            status.state = Some(lost_state(status.container_id.clone()));
+            status.restart_count = i32::try_from(seen.restarts).unwrap_or(i32::MAX).saturating_add(1);
         }
     }
     if let Some(why) = plan.waiting.get(&container.name).filter(|_| seen.state != State::Running) {
@@ -234,6 +315,7 @@ fn mounts(container: &ContainerSpec, may_recurse: bool) -> Option<Vec<VolumeMoun
 fn absent_status(
     context: Context<'_>,
     plan: &Plan,
+    role: Role,
     container: &ContainerSpec,
     before: Option<&ContainerStatus>,
 ) -> ContainerStatus {
@@ -249,9 +331,22 @@ fn absent_status(
         Some(before) if before.container_id.is_some() => last_known_status(context, before, fresh()),
         _ => fresh(),
     };
+    let end = status.state.clone().filter(|state| state.terminated.is_some());
+    let has_begun = |c: &ContainerSpec| context.observed.newest(&c.name).is_some();
     if let Some(why) = plan.waiting.get(&container.name) {
+        status.last_state = end.or(status.last_state.take());
         status.state = Some(waiting_state(&why.reason.to_string(), &why.message));
         status.ready = false;
+    } else if role == Role::Init && end.is_none() && spec::regular(context.pod).iter().any(has_begun) {
+        let end = ContainerStateTerminated {
+            reason: Some("Completed".into()),
+            message: Some(
+                "The runtime has no record of the init container, but the pod was initialized".into(),
+            ),
+            ..ContainerStateTerminated::default()
+        };
+        status.state = Some(ContainerState { terminated: Some(end), ..ContainerState::default() });
+        status.ready = true;
     }
     status
 }
@@ -267,8 +362,7 @@ fn last_known_status(
     if state.terminated.is_some() {
         return ContainerStatus { started: Some(false), ..before.clone() };
     }
-    let message = "The container could not be located when the pod was terminated";
-    let gone = lost_state(before.container_id.clone(), message);
+    let gone = lost_state(before.container_id.clone());
     let base = ContainerStatus { ready: false, started: Some(false), ..before.clone() };
     if spec::is_deleting(context.pod) || context.memory.removed {
         return ContainerStatus { state: Some(gone), ..base };
@@ -279,10 +373,10 @@ fn last_known_status(
     ContainerStatus { state: fresh.state, last_state: Some(gone), ..base }
 }
 
-fn lost_state(container_id: Option<String>, message: &str) -> ContainerState {
+fn lost_state(container_id: Option<String>) -> ContainerState {
     let end = ContainerStateTerminated {
         reason: Some("ContainerStatusUnknown".into()),
-        message: Some(message.into()),
+        message: Some("The container could not be located when the pod was terminated".into()),
         exit_code: 137,
         container_id,
         ..ContainerStateTerminated::default()
@@ -346,5 +440,12 @@ mod tests {
             let state = initial_state(&serde_json::from_value(pod).unwrap());
             assert_eq!(state.waiting.unwrap().reason.as_deref(), Some(reason));
         }
+    }
+
+    #[test]
+    fn there_is_one_address_of_each_family() {
+        let all = || ["10.0.0.2", "10.0.0.3", "fd00::2", "fd00::3"].map(String::from).to_vec();
+        assert_eq!(one_per_family(all(), Some("fd00::1")), ["fd00::2", "10.0.0.2"]);
+        assert_eq!(one_per_family(all(), None), ["10.0.0.2", "fd00::2"]);
     }
 }

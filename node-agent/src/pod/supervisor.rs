@@ -250,10 +250,15 @@ impl Supervisor {
 
     /// Reconciles mirror pods, unless that is already in progress.
     fn mirror(&mut self) {
+        let (statics, pods) = (self.shared.statics.read().clone(), self.pods.list());
+        let uids = pods.iter().filter_map(|pod| {
+            Some((spec::uid(mirror::static_pod(&statics, pod)?).to_owned(), spec::uid(pod).to_owned()))
+        });
+        self.shared.reporter.set_mirrors(uids.collect());
         if !self.synced || self.mirroring.as_ref().is_some_and(|task| !task.is_finished()) {
             return;
         }
-        let plan = mirror::plan(&self.shared.statics.read(), &self.pods.list());
+        let plan = mirror::plan(&statics, &pods);
         if plan != mirror::Plan::default() {
             let (client, node) = (self.shared.client.clone(), self.shared.options.node_name.clone());
             self.mirroring = Some(self.tasks.spawn(mirror::apply(client, node, plan).map(|()| Exit::Ended)));

@@ -115,6 +115,10 @@ pub struct Memory {
     pub is_stopping: bool,
     /// Whether the pod has been removed from the API server.
     pub removed: bool,
+    /// Whether the removal has ended the grace period. The watch may skip the update that says so.
+    pub is_force_deleted: bool,
+    /// Whether the pod has ResourceClaims that are still prepared.
+    pub holds_claims: bool,
     /// Set if the agent decided to stop the pod.
     pub stopped: Option<Stop>,
     /// When to warn that the containers have outlived the grace period of a stop request.
@@ -180,7 +184,11 @@ impl Memory {
             earlier.grace_s = earlier.grace_s.into_iter().chain(stop.grace_s).min();
             return None;
         }
-        if super::has_ended(last) {
+        // A pod whose containers have all exited keeps its result while its sandbox stops.
+        let mut rows = last.init_container_statuses.iter().chain(&last.container_statuses).flatten();
+        let has_exited = last.container_statuses.is_some()
+            && rows.all(|row| row.state.as_ref().is_some_and(|state| state.terminated.is_some()));
+        if super::has_ended(last) || (self.is_stopping && has_exited) {
             return None;
         }
         let event = Event::warning(&stop.reason, stop.message.clone());

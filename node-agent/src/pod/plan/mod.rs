@@ -155,7 +155,8 @@ pub fn plan(context: Context<'_>) -> Plan {
     plan
 }
 
-fn has_ended(status: &PodStatus) -> bool {
+/// Whether the phase is terminal.
+pub(super) fn has_ended(status: &PodStatus) -> bool {
     matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 

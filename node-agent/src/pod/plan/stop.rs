@@ -7,6 +7,7 @@ use crate::{
     limits,
     pod::observed::{Container, State},
     spec::{self, Role},
+    sys::clock::after,
 };
 
 /// Stops the containers, then the sandboxes, and finally tears the pod down. As upstream, all preStop hooks
@@ -18,7 +19,8 @@ pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
     {
         return plan.wake_at(at);
     }
-    let hurry = memory.stopped.as_ref().and_then(|stop| stop.grace_s);
+    let forced = memory.is_force_deleted.then_some(limits::GRACE_S_MIN);
+    let hurry = forced.or_else(|| memory.stopped.as_ref()?.grace_s);
     let grace_s = hurry.map_or_else(|| spec::grace_s(pod), |hurry| hurry.min(spec::grace_s(pod)));
     for container in observed.running() {
         kill(context, plan, container, grace_s, format!("Stopping container {}", container.name));
@@ -57,6 +59,10 @@ pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
         return delete(context, plan);
     }
     plan.act(context, Action::TearDown);
+    // The terminal phase waits for the claims, but not for the volumes that the same action tears down.
+    if memory.holds_claims && plan.is_under_way(memory, &Key::TearDown) {
+        plan.wake_at(after(context.now, limits::OBSERVE_RETRY));
+    }
 }
 
 /// Returns the IDs of the running containers that get their stop signal before this one. A sidecar waits for

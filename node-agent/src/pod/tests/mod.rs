@@ -12,6 +12,7 @@ mod restart;
 mod rules;
 mod start;
 mod statics;
+mod status;
 mod termination;
 mod timeouts;
 mod volumes;
@@ -38,7 +39,7 @@ use crate::{
     measurements::Measurements,
     pod::{
         allocation::{Allocations, Amount},
-        report, status,
+        report,
         supervisor::{StopRequest, Supervisor},
     },
     pull_queue::PullQueue,
@@ -158,7 +159,10 @@ impl Node {
             probe_pauses: self.probe_pauses.clone(),
             probes: Arc::new(Semaphore::new(limits::PROBES_AT_ONCE_MAX)),
             facts: Facts { cgroup_v2: true, ..Facts::default() },
-            node: RwLock::new(status::Node { ips: vec!["192.0.2.1".into()], runtime: "fake".into() }),
+            node: RwLock::new(crate::pod::status::Node {
+                ips: vec!["192.0.2.1".into()],
+                runtime: "fake".into(),
+            }),
         };
         if let Some(fuse) = &self.fuse {
             fuse.install(self, &mut shared, &shutdown);

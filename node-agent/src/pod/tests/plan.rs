@@ -252,9 +252,9 @@ fn an_evicted_pod_fails_only_when_no_container_can_start() {
     };
     let mut observed = Observed { sandboxes: vec![sandbox(true)], containers: vec![] };
     let mut memory = Memory { stopped: Some(Stop::new("Evicted", "low on memory")), ..ready() };
-    assert_eq!(phase(&observed, &memory), "Failed");
+    assert_eq!(phase(&Observed::default(), &memory), "Failed");
     memory.busy.insert(Key::Start("a".into()));
-    assert_eq!(phase(&observed, &memory), "Pending");
+    assert_eq!(phase(&Observed::default(), &memory), "Pending");
     memory.busy.clear();
     observed.containers.push(container(&pod, "a", State::Created, 0));
     assert_eq!(phase(&observed, &memory), "Pending");
@@ -277,7 +277,8 @@ fn a_pod_is_terminal_only_after_all_of_its_containers_have_exited() {
         let phases = [State::Running, State::Exited].map(|state| {
             let others = exited.iter().map(|(name, code)| container(&pod, name, State::Exited, *code));
             let containers = others.chain([container(&pod, last, state, 137)]).collect();
-            let (observed, memory) = (Observed { sandboxes: vec![sandbox(true)], containers }, ready());
+            let observed = Observed { sandboxes: vec![sandbox(true)], containers };
+            let memory = Memory { done: [Key::StopSandbox("s".into())].into(), ..ready() };
             let context = Context {
                 pod: &pod,
                 observed: &observed,

@@ -65,8 +65,12 @@ async fn all_containers_restart_once_in_the_same_sandbox_even_if_the_agent_does_
     node.create(json!({"restartPolicy": "Never", "initContainers": init, "containers": [web]})).await;
     node.wait_for_pod("ready", is_ready).await;
     node.runtime.exit("side", 42);
-    let again = node.wait_for_pod("is set up again", |pod| restarts(pod, "setup") == 1).await;
-    assert_eq!((phase(&again), node.runtime.running()), ("Running", vec!["setup".to_owned()]));
+    let again = node
+        .wait_for_pod("is set up again", |pod| {
+            restarts(pod, "setup") == 1 && json!(row(pod, "setup"))["state"]["running"].is_object()
+        })
+        .await;
+    assert_eq!((phase(&again), node.runtime.running()), ("Pending", vec!["setup".to_owned()]));
 
     node.stop_agent().await;
     node.runtime.exit("setup", 0);

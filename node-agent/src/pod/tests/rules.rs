@@ -22,7 +22,7 @@ fn at(seconds: u64) -> Timestamp {
 }
 
 /// Builds a pod from names: `i…` are init containers, `s…` sidecars, and the others regular containers.
-fn pod_of(policy: &str, containers: &str) -> Pod {
+pub(super) fn pod_of(policy: &str, containers: &str) -> Pod {
     let is_init = |name: &&str| name.starts_with(['i', 's']);
     let one = |name: &str| json!({"name": name, "restartPolicy": name.starts_with('s').then_some("Always")});
     let init: Vec<Value> = containers.split(' ').filter(is_init).map(one).collect();
@@ -31,7 +31,7 @@ fn pod_of(policy: &str, containers: &str) -> Pod {
 }
 
 /// Builds the runtime's state from words: `NAME` is running, and `NAME=CODE` has exited.
-fn observe(pod: &Pod, is_ready: bool, instances: &str) -> Observed {
+pub(super) fn observe(pod: &Pod, is_ready: bool, instances: &str) -> Observed {
     let one = |word: &str| match word.split_once('=') {
         Some((name, code)) => container(pod, name, State::Exited, code.parse().unwrap()),
         None => container(pod, word, State::Running, 0),
@@ -81,6 +81,12 @@ fn a_lost_sandbox_is_replaced_unless_a_container_would_run_twice() {
         let plan = decide(&pod, &observe(&pod, false, instances), &memory);
         assert_eq!((names(&plan), reasons(&plan)), (vec![expected.to_owned()], vec![event]));
     }
+}
+
+#[test]
+fn a_force_deletion_ends_the_grace_period() {
+    let (pod, memory) = (pod_of("Always", "a"), Memory { removed: true, is_force_deleted: true, ..ready() });
+    assert_eq!(names(&decide(&pod, &observe(&pod, true, "a"), &memory)), ["kill a 1"]);
 }
 
 #[test]

@@ -170,6 +170,7 @@ impl Worker {
                 self.credentials = Arc::default();
             }
             self.probe(&observed);
+            self.memory.holds_claims = self.shared.dra.holds(&self.uid);
             let pod = Arc::clone(&self.pod);
             let plan = plan::plan(Context {
                 pod: &pod,
@@ -244,7 +245,10 @@ impl Worker {
         self.emit(event);
         let input = self.signals.input.borrow_and_update().clone();
         match input {
-            Input::Removed => self.memory.removed = true,
+            Input::Removed => {
+                self.memory.removed = true;
+                self.memory.is_force_deleted = !spec::is_static(&self.wanted);
+            }
             Input::Desired(pod) if Arc::ptr_eq(&pod, &self.wanted) => {}
             // A cluster restore has undone the deletion. Termination cannot be reversed, so this worker cleans
             // up, and the supervisor then starts a new one.
@@ -294,6 +298,10 @@ impl Worker {
             container.message.clone_from(message);
         }
         self.termination_messages.retain(|id, _| observed.containers.iter().any(|c| c.id == *id));
+        for sandbox in &mut observed.sandboxes {
+            let primary = self.shared.node.read().ips.first().cloned();
+            sandbox.ips = status::one_per_family(std::mem::take(&mut sandbox.ips), primary.as_deref());
+        }
         self.memory.interpret(&self.pod, &mut observed);
         for container in &mut observed.containers {
             if let Some(applied) = self.record.applied.get(&container.id) {
@@ -337,21 +345,14 @@ impl Worker {
         if plan.replacing {
             return;
         }
-        let node = self.shared.node.read().clone();
+        let ips = self.shared.host_ips();
+        let node = status::Node { ips, runtime: self.shared.node.read().runtime.clone() };
         let context = Context { pod: &self.pod, observed, memory: &self.memory, last: &self.last, now };
         let mut status = status::generate(context, plan, &node, &self.last);
-        if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
-            if !plan.finished && self.shared.is_exclusive_owner(&self.uid) {
-                // Reporting a terminal phase lets other pods claim this pod's devices, so keep the previous
-                // phase until the devices are released.
-                if !spec::is_terminal(&self.pod) {
-                    status.phase = self.last.phase.clone().or_else(|| Some("Pending".to_owned()));
-                }
-            } else if !status::may_still_run(context) {
-                // Release the pod's resources before the scheduler sees its terminal phase, so that the next
-                // pod scheduled here passes admission.
-                self.shared.release(&self.uid);
-            }
+        if plan::has_ended(&status) && !status::may_still_run(context) {
+            // Release the pod's resources before the scheduler sees its terminal phase, so that the next pod
+            // scheduled here passes admission.
+            self.shared.release(&self.uid);
         }
         for row in status.init_container_statuses.iter_mut().chain(&mut status.container_statuses).flatten() {
             let health = self.shared.devices.health(&self.uid, &row.name);
