@@ -1,5 +1,5 @@
-//! Periodic maintenance of mounted CSI volumes: expansion, usage statistics, and republishing for drivers
-//! whose contents change.
+//! Periodic maintenance of mounted CSI volumes: expansion, usage statistics, and republishing after an agent
+//! restart and for drivers whose contents change.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -103,7 +103,8 @@ async fn maintain_volume(shared: &Arc<Shared>, used: MountedVolume) -> Option<(S
         used.grow(shared, &driver).await;
     }
     let object = shared.csi.object(&used.record.driver).await.ok()?;
-    if object.is_some_and(|object| object.spec.requires_republish == Some(true)) {
+    let is_published = shared.csi.published.lock().contains(&shared.csi.layout().target(&uid, &volume));
+    if !is_published || object.is_some_and(|object| object.spec.requires_republish == Some(true)) {
         used.publish_again(shared, &driver).await;
     }
     drop(turn);

@@ -76,6 +76,9 @@ pub struct Drivers {
     /// Staging and target paths that this process was the first to request, without success so far. Only for
     /// these does a final error prove that the driver has nothing to undo.
     unconfirmed: Mutex<HashSet<PathBuf>>,
+    /// The target paths that this process has published. The others are published again, which lets a driver
+    /// repair its mounts.
+    published: Mutex<HashSet<PathBuf>>,
     expansions: Mutex<BTreeMap<Key, expansion::State>>,
     /// Notified when a pod has released a volume.
     released: Notify,
@@ -106,6 +109,7 @@ impl Drivers {
             writing: tokio::sync::Mutex::default(),
             staged: Mutex::default(),
             unconfirmed: Mutex::default(),
+            published: Mutex::default(),
             expansions: Mutex::default(),
             released: Notify::new(),
             usages: RwLock::default(),

@@ -101,7 +101,10 @@ pub async fn republish(
     } else {
         attachment::Context::new()
     };
-    if let Source::Directory { path, .. } = Box::pin(steps.run(driver, object.as_deref(), context)).await? {
+    let source = Box::pin(steps.run(driver, object.as_deref(), context)).await?;
+    if let Source::Directory { path, .. } = source
+        && object.is_some_and(|object| object.spec.requires_republish == Some(true))
+    {
         // The driver may have written new files.
         let (kernel, ownership) = (Arc::clone(&shared.kernel), Ownership::of(pod));
         tokio::task::spawn_blocking(move || persistent::apply_ownership(&*kernel, &path, ownership))
@@ -234,6 +237,7 @@ impl Steps<'_> {
             self.save_record(object, false)?;
         }
         outcome?;
+        self.shared.csi.published.lock().insert(target.clone());
         Ok(match self.volume.mode {
             Mode::Block => Source::Device(target),
             Mode::Filesystem if self.volume.is_owned_by_group(object, capabilities) => {

@@ -32,6 +32,7 @@ async fn unmount_volume(shared: &Shared, pod_uid: &str, record: &Record) -> Resu
         driver.unpublish(&volume.handle, layout.kubelet_path(&target)).await?;
         remove(shared, &target).await?;
         shared.csi.unconfirmed.lock().remove(&target);
+        shared.csi.published.lock().remove(&target);
         // Version 0.1.0 staged volumes without a staging record.
         if volume.lifecycle == Lifecycle::Persistent
             && !record::exists(&layout.staging_record(&volume))

@@ -3,6 +3,7 @@
 
 mod driver;
 mod limit;
+mod restart;
 mod teardown;
 
 use std::{fs, path::PathBuf, sync::Arc, time::Duration};

@@ -1,0 +1,24 @@
+//! Tests for the volumes and registrations that a restarted agent finds.
+
+use serde_json::json;
+
+use super::Node;
+use crate::limits;
+
+#[tokio::test]
+async fn volumes_are_staged_and_published_again() {
+    let Some(mut node) = Node::start(json!({"attachRequired": false})).await else { return };
+    node.create_volume("disk", json!({})).await;
+    node.create_user("web", "disk").await;
+    node.wait_running("web").await;
+    node.stop_agent().await;
+    node.calls();
+    node.memory.registrations.lock().clear();
+    node.start_agent();
+    node.wait("the driver registers", async |node| node.memory.registrations.lock().pop()).await;
+    tokio::time::pause();
+    tokio::time::advance(limits::VOLUME_UPKEEP).await;
+    tokio::time::resume();
+    node.wait("two calls", async |node| (node.memory.calls.lock().len() >= 2).then_some(())).await;
+    assert_eq!(node.calls(), ["stage disk", "publish disk"]);
+}
