@@ -77,6 +77,11 @@ impl Tokens {
         self.cached.iter().map(|(token_spec, cached)| (token_spec.clone(), cached.text.clone())).collect()
     }
 
+    /// Returns a token and its expiration time.
+    pub fn get(&self, token_spec: &TokenSpec) -> Option<(&str, Timestamp)> {
+        self.cached.get(token_spec).map(|cached| (cached.text.as_str(), cached.expires))
+    }
+
     /// Returns the earliest renewal time.
     pub fn due(&self) -> Option<Timestamp> {
         self.cached.values().map(|cached| cached.renew_at).min()
@@ -91,7 +96,7 @@ fn renew_at(now: Timestamp, expires: Timestamp) -> Timestamp {
 }
 
 /// Requests a token and returns it with its expiration time.
-pub async fn request(
+async fn request(
     client: &client::Client,
     pod: &Pod,
     token_spec: &TokenSpec,

@@ -79,6 +79,8 @@ pub struct Drivers {
     /// The target paths that this process has published. The others are published again, which lets a driver
     /// repair its mounts.
     published: Mutex<HashSet<PathBuf>>,
+    /// The tokens that drivers have requested, by target path.
+    tokens: Mutex<BTreeMap<PathBuf, super::token::Tokens>>,
     expansions: Mutex<BTreeMap<Key, expansion::State>>,
     /// Notified when a pod has released a volume.
     released: Notify,
@@ -110,6 +112,7 @@ impl Drivers {
             staged: Mutex::default(),
             unconfirmed: Mutex::default(),
             published: Mutex::default(),
+            tokens: Mutex::default(),
             expansions: Mutex::default(),
             released: Notify::new(),
             usages: RwLock::default(),

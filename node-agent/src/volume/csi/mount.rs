@@ -33,7 +33,6 @@ use crate::{
     volume::{
         payload::TokenSpec,
         persistent::{self, Ownership, Source},
-        token,
     },
 };
 
@@ -209,7 +208,7 @@ impl Steps<'_> {
         if object.is_some_and(|driver| driver.spec.pod_info_on_mount == Some(true)) {
             volume_context.extend(self.volume.pod_facts(self.pod));
         }
-        if let Some((tokens, is_secret)) = self.tokens(object).await? {
+        if let Some((tokens, is_secret)) = self.tokens(object, &target).await? {
             let place = if is_secret { &mut secrets } else { &mut volume_context };
             place.insert(TOKENS.to_owned(), tokens);
         }
@@ -300,22 +299,35 @@ impl Steps<'_> {
     }
 
     /// Returns the service account tokens that the driver requests, and whether to pass them as secrets.
-    async fn tokens(&self, object: Option<&CSIDriver>) -> Result<Option<(String, bool)>, Error> {
+    async fn tokens(
+        &self,
+        object: Option<&CSIDriver>,
+        target: &Path,
+    ) -> Result<Option<(String, bool)>, Error> {
         let Some(driver) = object else { return Ok(None) };
         let wanted = driver.spec.token_requests.as_deref().unwrap_or_default();
         if wanted.is_empty() {
             return Ok(None);
         }
-        let mut tokens = BTreeMap::new();
-        for request in wanted {
-            let token_spec = TokenSpec {
+        let token_specs: Vec<TokenSpec> = wanted
+            .iter()
+            .map(|request| TokenSpec {
                 audience: request.audience.clone(),
                 expiration_s: request.expiration_seconds.unwrap_or(3_600),
-            };
-            let (text, expires) = token::request(&self.shared.client, self.pod, &token_spec).await?;
-            let status = json!({"token": text, "expirationTimestamp": Time(expires)});
-            tokens.insert(request.audience.clone(), status);
+            })
+            .collect();
+        let mut cached = self.shared.csi.tokens.lock().get(target).cloned().unwrap_or_default();
+        cached.refresh(&self.shared.client, self.pod, &token_specs, self.shared.clock.now()).await?;
+        let mut tokens = BTreeMap::new();
+        for token_spec in token_specs {
+            if let Some((text, expires)) = cached.get(&token_spec) {
+                tokens.insert(
+                    token_spec.audience,
+                    json!({"token": text, "expirationTimestamp": Time(expires)}),
+                );
+            }
         }
+        self.shared.csi.tokens.lock().insert(target.to_owned(), cached);
         Ok(Some((json!(tokens).to_string(), driver.spec.service_account_token_in_secrets == Some(true))))
     }
 }

@@ -41,6 +41,7 @@ async fn unmount_volume(shared: &Shared, pod_uid: &str, record: &Record) -> Resu
             record.save_in(&layout.staging_record(&volume)).map_err(Error::SaveRecord)?;
         }
     }
+    shared.csi.tokens.lock().remove(&target);
     if volume.mode == Mode::Block {
         // Remove the per-volume directory. This fails harmlessly if other pods still use it.
         drop(target.parent().map(fs::remove_dir));
