@@ -218,11 +218,11 @@ fn sockets(dir: &Path, depth: usize, found: &mut BTreeMap<PathBuf, Identity>) ->
         if entry.file_name().to_string_lossy().starts_with('.') || found.len() >= limits::PLUGINS_MAX {
             continue;
         }
-        // Skip entries that were removed concurrently.
-        let Ok(meta) = entry.metadata() else { continue };
+        // Skip entries that were removed concurrently. A symlink may lead to a socket.
+        let Ok(meta) = fs::metadata(entry.path()) else { continue };
         if meta.file_type().is_socket() {
             found.insert(entry.path(), (meta.ino(), meta.ctime(), meta.ctime_nsec()));
-        } else if meta.is_dir() && depth > 0 {
+        } else if meta.is_dir() && depth > 0 && !entry.path().is_symlink() {
             sockets(&entry.path(), depth - 1, found)?;
         }
     }
@@ -279,5 +279,15 @@ mod tests {
         let plan = plan(&known, &present, now);
         assert_eq!(plan.register, ["failed", "new", "replaced"].map(PathBuf::from));
         assert_eq!(plan.forget, [PathBuf::from("gone")]);
+    }
+
+    #[test]
+    fn a_socket_is_found_through_a_symlink() {
+        let dir = tempfile::tempdir().unwrap();
+        let (link, mut found) = (dir.path().join("link"), BTreeMap::new());
+        let _listener = std::os::unix::net::UnixListener::bind(dir.path().join(".socket")).unwrap();
+        std::os::unix::fs::symlink(".socket", &link).unwrap();
+        sockets(dir.path(), 1, &mut found).unwrap();
+        assert_eq!(found.into_keys().collect::<Vec<_>>(), [link]);
     }
 }

@@ -38,9 +38,18 @@ pub async fn register(
 ) -> Result<(), Error> {
     check_versions(name, versions)?;
     let driver = Driver::new(endpoint);
-    let node_info = driver.info().await?;
+    let node_info = driver.info().await;
     let _turn = shared.csi.writing.lock().await;
-    node::install(shared, name, &node_info).await?;
+    let installed = match node_info {
+        Ok(node_info) => node::install(shared, name, &node_info).await,
+        Err(error) => Err(error.into()),
+    };
+    let is_registered = shared.csi.registered.borrow().contains_key(name);
+    if installed.is_err() && !is_registered {
+        // An entry from an earlier registration would attract pods. If this fails, the next attempt repeats it.
+        drop(Box::pin(node::uninstall(shared, name)).await);
+    }
+    installed?;
     let registered = Registered { driver, socket: socket.to_owned() };
     shared.csi.registered.send_modify(|all| drop(all.insert(name.to_owned(), registered)));
     info!(driver = name, "a CSI driver has registered");
