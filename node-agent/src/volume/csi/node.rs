@@ -26,16 +26,36 @@ pub async fn install(shared: &Shared, driver: &str, node_info: &NodeGetInfoRespo
     if node_info.node_id.is_empty() {
         return Err(Error::NoNodeId);
     }
-    let topology: BTreeMap<String, String> =
-        node_info.accessible_topology.iter().flat_map(|topology| topology.segments.clone()).collect();
     let node: Node = shared.client.all().get(&shared.options.node_name).await?;
-    if let Some(patch) = node_patch(&node, driver, &node_info.node_id, &topology)? {
+    if let Some(patch) = node_patch(&node, driver, &node_info.node_id, &topology(node_info))? {
         shared.client.all::<Node>().merge(refs::name(&node), &patch).await?;
     }
+    put_driver(shared, &node, driver, node_info).await
+}
+
+/// Updates a driver's entry in the CSINode, and leaves the Node alone. Must not be called concurrently.
+pub async fn update(shared: &Shared, driver: &str, node_info: &NodeGetInfoResponse) -> Result<(), Error> {
+    if node_info.node_id.is_empty() {
+        return Err(Error::NoNodeId);
+    }
+    let node: Node = shared.client.all().get(&shared.options.node_name).await?;
+    put_driver(shared, &node, driver, node_info).await
+}
+
+fn topology(node_info: &NodeGetInfoResponse) -> BTreeMap<String, String> {
+    node_info.accessible_topology.iter().flat_map(|topology| topology.segments.clone()).collect()
+}
+
+async fn put_driver(
+    shared: &Shared,
+    node: &Node,
+    driver: &str,
+    node_info: &NodeGetInfoResponse,
+) -> Result<(), Error> {
     let row = CSINodeDriver {
         name: driver.to_owned(),
         node_id: node_info.node_id.clone(),
-        topology_keys: Some(topology.into_keys().collect()),
+        topology_keys: Some(topology(node_info).into_keys().collect()),
         allocatable: (node_info.max_volumes_per_node > 0).then(|| VolumeNodeResources {
             count: Some(i32::try_from(node_info.max_volumes_per_node).unwrap_or(i32::MAX)),
         }),
@@ -44,12 +64,12 @@ pub async fn install(shared: &Shared, driver: &str, node_info: &NodeGetInfoRespo
     let stays = |each: &&CSINodeDriver| {
         each.name != driver || each.node_id == row.node_id && each.topology_keys == row.topology_keys
     };
-    put(shared, &node, |present| present.iter().filter(stays).cloned().collect()).await?;
+    put(shared, node, |present| present.iter().filter(stays).cloned().collect()).await?;
     let drivers = |present: &[CSINodeDriver]| {
         let others = present.iter().filter(|each| each.name != driver).cloned();
         others.chain([row.clone()]).collect()
     };
-    put(shared, &node, drivers).await
+    put(shared, node, drivers).await
 }
 
 /// Removes a deregistered driver from the Node and CSINode.

@@ -2,9 +2,10 @@
 //!
 //! Registers and deregisters the CSI drivers found by the [plugin watcher](crate::plugin_watcher).
 
-use std::{path::Path, time::Duration};
+use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use client::error::chain;
+use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use super::{Error, Registered, driver::Driver, node};
@@ -60,25 +61,27 @@ pub async fn register(
 pub async fn refresh_limits(shared: &Shared) {
     shared.csi.objects.wait_synced().await;
     let mut registered = shared.csi.registered.subscribe();
+    let mut refreshed: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
-        let all = registered.borrow_and_update().clone();
-        let period = |name: &str| limit_period(shared, name);
-        let shortest = all.keys().filter_map(|name| period(name)).min();
-        if tokio::time::timeout(shortest.unwrap_or(limits::DRIVER_PERIOD_CHECK), registered.changed())
-            .await
-            .is_ok()
-        {
-            continue;
-        }
-        for name in all.keys().filter(|name| period(name).is_some()) {
-            if let Err(error) = refresh_limit(shared, name).await {
-                warn!(
-                    driver = name,
-                    error = chain(&error),
-                    "the volume limit of a CSI driver may be out of date"
-                );
+        let (all, now) = (registered.borrow_and_update().clone(), Instant::now());
+        refreshed.retain(|name, _| all.contains_key(name));
+        let mut wait = limits::DRIVER_PERIOD_CHECK;
+        for name in all.keys() {
+            let Some(period) = limit_period(shared, name) else { continue };
+            let last = refreshed.entry(name.clone()).or_insert(now);
+            if now - *last >= period {
+                *last = now;
+                if let Err(error) = refresh_limit(shared, name).await {
+                    warn!(
+                        driver = name,
+                        error = chain(&error),
+                        "the volume limit of a CSI driver may be out of date"
+                    );
+                }
             }
+            wait = wait.min(period - (now - *last));
         }
+        let _ = tokio::time::timeout_at(now + wait, registered.changed()).await;
     }
 }
 
@@ -93,7 +96,7 @@ pub(super) async fn refresh_limit(shared: &Shared, name: &str) -> Result<(), Err
     let node_info = shared.csi.find(name)?.info().await?;
     let _turn = shared.csi.writing.lock().await;
     let is_still_there = shared.csi.registered.borrow().contains_key(name);
-    if is_still_there { node::install(shared, name, &node_info).await } else { Ok(()) }
+    if is_still_there { node::update(shared, name, &node_info).await } else { Ok(()) }
 }
 
 /// Deregisters the driver at `socket`, if any.

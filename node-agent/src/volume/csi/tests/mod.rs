@@ -301,6 +301,8 @@ async fn a_driver_limit_is_refreshed_if_configured() {
     let Some(node) = Node::start(json!({"nodeAllocatableUpdatePeriodSeconds": 1})).await else { return };
     let mut known = node.client.all::<CSINode>().get("n1").await.unwrap();
     let reported = known.spec.drivers[0].allocatable.take();
+    let collision = json!({"metadata": {"labels": {"topology.example.com/node": "other"}}});
+    node.client.all::<ApiNode>().merge("n1", &collision).await.unwrap();
     node.client.update(&known).await.unwrap();
     node.wait("the limit is back", async |node| {
         let known = node.client.all::<CSINode>().get("n1").await.unwrap();
