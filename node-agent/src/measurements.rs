@@ -1,6 +1,6 @@
 //! Latency and error metrics, with the kubelet's names and buckets.
 //!
-//! All label values are constants, which bounds the number of series.
+//! All label values are constants or names of CSI drivers, which bounds the number of series.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -111,6 +111,13 @@ const STORAGE_TIME: Metric = Metric {
     labels: &["operation_name", "volume_plugin", "status"],
     buckets: &[0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0],
 };
+/// The duration of calls to CSI drivers.
+pub const CSI_TIME: Metric = Metric {
+    name: "csi_operations_seconds",
+    help: "Duration of calls to CSI drivers.",
+    labels: &["driver_name", "method_name", "grpc_status_code", "migrated"],
+    buckets: STORAGE_TIME.buckets,
+};
 const STORAGE_ERRORS: Metric = Metric {
     name: "storage_operation_errors_total",
     help: "Mounts and unmounts of volumes that failed.",
@@ -126,7 +133,7 @@ pub struct Measurements(Option<Arc<Mutex<BTreeMap<&'static str, Family>>>>);
 #[derive(Debug)]
 struct Family {
     metric: &'static Metric,
-    series: BTreeMap<Vec<&'static str>, Series>,
+    series: BTreeMap<Vec<String>, Series>,
 }
 
 #[derive(Debug)]
@@ -144,12 +151,12 @@ impl Measurements {
     }
 
     /// Records a duration in a histogram. `values` are the label values.
-    pub fn observe(&self, metric: &'static Metric, values: &[&'static str], took: Duration) {
+    pub fn observe(&self, metric: &'static Metric, values: &[&str], took: Duration) {
         self.add(metric, values, 1, took.as_secs_f64());
     }
 
     /// Increments a counter. Adding 0 creates the series, so that Prometheus sees its first increase.
-    pub fn count(&self, metric: &'static Metric, values: &[&'static str], more: u64) {
+    pub fn count(&self, metric: &'static Metric, values: &[&str], more: u64) {
         self.add(metric, values, more, 0.0);
     }
 
@@ -182,7 +189,8 @@ impl Measurements {
             let kind = if metric.buckets.is_empty() { Kind::Counter } else { Kind::Histogram };
             let mut family = page.family(metric.name, kind, metric.help);
             for (values, Series { counts, seconds }) in series {
-                let labels: Vec<_> = metric.labels.iter().copied().zip(values.iter().copied()).collect();
+                let labels: Vec<_> =
+                    metric.labels.iter().copied().zip(values.iter().map(String::as_str)).collect();
                 let bounds = metric.buckets.iter().copied().chain([f64::INFINITY]);
                 let buckets: Vec<(f64, u64)> = bounds.zip(counts.iter().copied()).collect();
                 match buckets.as_slice() {
@@ -193,12 +201,13 @@ impl Measurements {
         }
     }
 
-    fn add(&self, metric: &'static Metric, values: &[&'static str], more: u64, seconds: f64) {
+    fn add(&self, metric: &'static Metric, values: &[&str], more: u64, seconds: f64) {
         let Some(families) = &self.0 else { return };
         let mut families = families.lock();
         let family = families.entry(metric.name).or_insert(Family { metric, series: BTreeMap::new() });
         let empty = || Series { counts: vec![0; metric.buckets.len() + 1], seconds: 0.0 };
-        let series = family.series.entry(values.to_vec()).or_insert_with(empty);
+        let values = values.iter().map(|value| (*value).to_owned()).collect();
+        let series = family.series.entry(values).or_insert_with(empty);
         series.counts[metric.buckets.partition_point(|bound| *bound < seconds)] += more;
         series.seconds += seconds;
     }

@@ -5,7 +5,11 @@ use std::path::Path;
 use proto::csi::{self as v1, node_client::NodeClient, node_service_capability as capability};
 use tonic::{Code, Request, Response, Status, transport::Channel};
 
-use crate::{cri, limits, sys::socket};
+use crate::{
+    cri, limits,
+    measurements::{CSI_TIME, Measurements},
+    sys::socket,
+};
 
 /// A failed CSI call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -81,55 +85,92 @@ impl Capabilities {
 #[derive(Clone, Debug)]
 pub struct Driver {
     node: NodeClient<Channel>,
+    name: String,
+    measurements: Measurements,
 }
 
 impl Driver {
     /// Creates a client for the driver at `socket`.
-    pub fn new(socket: &Path) -> Self {
-        Self { node: NodeClient::new(socket::channel(socket)) }
+    pub fn new(socket: &Path, name: &str, measurements: Measurements) -> Self {
+        Self { node: NodeClient::new(socket::channel(socket)), name: name.to_owned(), measurements }
     }
 
     /// Returns the driver's node ID and volume limit.
     pub async fn info(&self) -> Result<v1::NodeGetInfoResponse, Error> {
-        call(self.node.clone().node_get_info(timed(v1::NodeGetInfoRequest {}))).await
+        self.call("NodeGetInfo", self.node.clone().node_get_info(timed(v1::NodeGetInfoRequest {}))).await
     }
 
     /// Returns the driver's node capabilities.
     pub async fn capabilities(&self) -> Result<Capabilities, Error> {
         let request = v1::NodeGetCapabilitiesRequest {};
-        Ok(Capabilities::of(&call(self.node.clone().node_get_capabilities(timed(request))).await?))
+        Ok(Capabilities::of(
+            &self
+                .call("NodeGetCapabilities", self.node.clone().node_get_capabilities(timed(request)))
+                .await?,
+        ))
     }
 
     /// Stages a volume on the node.
     pub async fn stage(&self, request: v1::NodeStageVolumeRequest) -> Result<(), Error> {
-        call(self.node.clone().node_stage_volume(timed(request))).await.map(|_| ())
+        self.call("NodeStageVolume", self.node.clone().node_stage_volume(timed(request))).await.map(|_| ())
     }
 
     /// Undoes [`stage`](Self::stage).
     pub async fn unstage(&self, volume_id: &str, staging_target_path: String) -> Result<(), Error> {
         let request = v1::NodeUnstageVolumeRequest { volume_id: volume_id.to_owned(), staging_target_path };
-        call(self.node.clone().node_unstage_volume(timed(request))).await.map(|_| ())
+        self.call("NodeUnstageVolume", self.node.clone().node_unstage_volume(timed(request)))
+            .await
+            .map(|_| ())
     }
 
     /// Publishes a volume for a pod.
     pub async fn publish(&self, request: v1::NodePublishVolumeRequest) -> Result<(), Error> {
-        call(self.node.clone().node_publish_volume(timed(request))).await.map(|_| ())
+        self.call("NodePublishVolume", self.node.clone().node_publish_volume(timed(request)))
+            .await
+            .map(|_| ())
     }
 
     /// Undoes [`publish`](Self::publish).
     pub async fn unpublish(&self, volume_id: &str, target_path: String) -> Result<(), Error> {
         let request = v1::NodeUnpublishVolumeRequest { volume_id: volume_id.to_owned(), target_path };
-        call(self.node.clone().node_unpublish_volume(timed(request))).await.map(|_| ())
+        self.call("NodeUnpublishVolume", self.node.clone().node_unpublish_volume(timed(request)))
+            .await
+            .map(|_| ())
     }
 
     /// Expands a volume's filesystem and returns the new capacity in bytes.
     pub async fn expand(&self, request: v1::NodeExpandVolumeRequest) -> Result<i64, Error> {
-        Ok(call(self.node.clone().node_expand_volume(timed(request))).await?.capacity_bytes)
+        Ok(self
+            .call("NodeExpandVolume", self.node.clone().node_expand_volume(timed(request)))
+            .await?
+            .capacity_bytes)
     }
 
     /// Returns a volume's usage.
     pub async fn stats(&self, request: v1::NodeGetVolumeStatsRequest) -> Result<Vec<v1::VolumeUsage>, Error> {
-        Ok(call(self.node.clone().node_get_volume_stats(timed(request))).await?.usage)
+        Ok(self
+            .call("NodeGetVolumeStats", self.node.clone().node_get_volume_stats(timed(request)))
+            .await?
+            .usage)
+    }
+
+    /// Awaits a call with upstream's CSI timeout, and measures it.
+    async fn call<T>(
+        &self,
+        method: &str,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, Error> {
+        let started = tokio::time::Instant::now();
+        let outcome = socket::within(limits::CSI_TIMEOUT, call).await;
+        // Go spells two of the codes differently.
+        let code = match outcome.as_ref().err().map(Status::code) {
+            None => "OK".to_owned(),
+            Some(Code::Cancelled) => "Canceled".to_owned(),
+            Some(code) => format!("{code:?}"),
+        };
+        let method = format!("/csi.v1.Node/{method}");
+        self.measurements.observe(&CSI_TIME, &[&self.name, &method, &code, "false"], started.elapsed());
+        Ok(outcome?)
     }
 }
 
@@ -138,11 +179,6 @@ fn timed<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(limits::CSI_TIMEOUT);
     request
-}
-
-/// Awaits a call with upstream's CSI timeout.
-async fn call<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Error> {
-    Ok(socket::within(limits::CSI_TIMEOUT, call).await?)
 }
 
 #[cfg(test)]
@@ -157,5 +193,13 @@ mod tests {
         {
             assert_eq!(Error::from(status).is_final, is_final);
         }
+    }
+
+    #[tokio::test]
+    async fn calls_are_measured() {
+        let measurements = Measurements::enabled();
+        Driver::new(Path::new("/nonexistent"), "a.io", measurements.clone()).info().await.unwrap_err();
+        let text = format!("{measurements:?}");
+        assert!(text.contains(r#"["a.io", "/csi.v1.Node/NodeGetInfo", "#), "{text}");
     }
 }

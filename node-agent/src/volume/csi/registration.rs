@@ -38,7 +38,7 @@ pub async fn register(
     socket: &Path,
 ) -> Result<(), Error> {
     check_versions(name, versions)?;
-    let driver = Driver::new(endpoint);
+    let driver = Driver::new(endpoint, name, shared.measurements.clone());
     let node_info = driver.info().await;
     let _turn = shared.csi.writing.lock().await;
     let installed = match node_info {
