@@ -103,7 +103,7 @@ async fn maintain_volume(shared: &Arc<Shared>, used: MountedVolume) -> Option<(S
         used.grow(shared, &driver).await;
     }
     let object = shared.csi.object(&used.record.driver).await.ok()?;
-    let is_published = shared.csi.published.lock().contains(&shared.csi.layout().target(&uid, &volume));
+    let is_published = shared.csi.published.lock().contains_key(&shared.csi.layout().target(&uid, &volume));
     if !is_published || object.is_some_and(|object| object.spec.requires_republish == Some(true)) {
         used.publish_again(shared, &driver).await;
     }

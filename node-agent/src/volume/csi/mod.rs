@@ -77,8 +77,9 @@ pub struct Drivers {
     /// these does a final error prove that the driver has nothing to undo.
     unconfirmed: Mutex<HashSet<PathBuf>>,
     /// The target paths that this process has published. The others are published again, which lets a driver
-    /// repair its mounts.
-    published: Mutex<HashSet<PathBuf>>,
+    /// repair its mounts. A block device is held open, so that if it disappears, the kernel cannot give its
+    /// number, which containers can still access, to another device.
+    published: Mutex<BTreeMap<PathBuf, Option<std::fs::File>>>,
     /// The tokens that drivers have requested, by target path.
     tokens: Mutex<BTreeMap<PathBuf, super::token::Tokens>>,
     expansions: Mutex<BTreeMap<Key, expansion::State>>,

@@ -3,8 +3,8 @@
 use std::{
     collections::{BTreeMap, HashMap},
     fs, io,
-    os::unix::fs::{DirBuilderExt, symlink},
-    path::Path,
+    os::unix::fs::{DirBuilderExt, FileTypeExt, symlink},
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -236,7 +236,8 @@ impl Steps<'_> {
             self.save_record(object, false)?;
         }
         outcome?;
-        self.shared.csi.published.lock().insert(target.clone());
+        let device = if self.volume.mode == Mode::Block { open_device(target.clone()).await } else { None };
+        self.shared.csi.published.lock().insert(target.clone(), device);
         Ok(match self.volume.mode {
             Mode::Block => Source::Device(target),
             Mode::Filesystem if self.volume.is_owned_by_group(object, capabilities) => {
@@ -330,6 +331,15 @@ impl Steps<'_> {
         self.shared.csi.tokens.lock().insert(target.to_owned(), cached);
         Ok(Some((json!(tokens).to_string(), driver.spec.service_account_token_in_secrets == Some(true))))
     }
+}
+
+/// Opens a published block device, if possible. The pod works without this.
+async fn open_device(path: PathBuf) -> Option<fs::File> {
+    let open = move || {
+        let is_device = fs::metadata(&path).ok()?.file_type().is_block_device();
+        is_device.then(|| fs::File::open(&path).ok()).flatten()
+    };
+    tokio::task::spawn_blocking(open).await.ok()?
 }
 
 /// Creates a directory that only drivers and the agent can access. Volumes have their own permissions.

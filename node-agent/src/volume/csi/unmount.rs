@@ -27,12 +27,16 @@ async fn unmount_volume(shared: &Shared, pod_uid: &str, record: &Record) -> Resu
     let (layout, volume) = (shared.csi.layout(), record.volume());
     let _turn = shared.csi.lock_volume(&volume).await;
     let target = layout.target(pod_uid, &volume);
+    let device = shared.csi.published.lock().remove(&target).flatten();
+    if let Some(device) = device {
+        // The last close of a device waits for its writes.
+        tokio::task::spawn_blocking(move || drop(device)).await?;
+    }
     if record.is_asked {
         let driver = shared.csi.find(&volume.driver)?;
         driver.unpublish(&volume.handle, layout.kubelet_path(&target)).await?;
         remove(shared, &target).await?;
         shared.csi.unconfirmed.lock().remove(&target);
-        shared.csi.published.lock().remove(&target);
         // Version 0.1.0 staged volumes without a staging record.
         if volume.lifecycle == Lifecycle::Persistent
             && !record::exists(&layout.staging_record(&volume))

@@ -395,6 +395,10 @@ async fn block_and_inline_volumes_are_published() {
     node.wait_running("raw").await;
     let device = node.runtime.config("raw").unwrap().devices[0].clone();
     assert_eq!(device.container_path, "/dev/raw");
+    if fs::File::open(&device.host_path).is_ok() {
+        let open = crate::volume::entries("/proc/self/fd".as_ref()).unwrap();
+        assert!(open.iter().flat_map(fs::read_link).any(|to| to.as_os_str() == device.host_path.as_str()));
+    }
     let kind =
         std::os::unix::fs::FileTypeExt::is_block_device(&fs::metadata(device.host_path).unwrap().file_type());
     assert!(kind);
