@@ -27,6 +27,8 @@ pub enum Error {
     NoDriverObject(&'static str, String),
     #[error("volume mode {:?} not supported by driver {} (only supports [{}])", .0, .1, .2.join(","))]
     Lifecycle(&'static str, String, Vec<String>),
+    #[error("the volume is still mounted at {0}")]
+    MountedElsewhere(String),
     #[error("not a CSI volume")]
     NotCsi,
     #[error("the pod is stopping")]

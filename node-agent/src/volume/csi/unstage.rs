@@ -3,7 +3,7 @@
 //! Unstaging runs in the background, so a driver that fails to unstage a volume does not block the deletion of
 //! its last pod. The volume stays in the Node's `volumesInUse`, and therefore attached, until it is unstaged.
 
-use std::{collections::HashSet, fs, io, sync::Arc};
+use std::{collections::HashSet, fs, io, path::Path, sync::Arc};
 
 use client::error::chain;
 use futures::{StreamExt, stream::FuturesUnordered};
@@ -101,6 +101,10 @@ async fn unstage(shared: &Shared, record: &Record) -> Result<(), Error> {
         return Ok(());
     }
     let staging = shared.csi.layout().staging(&volume);
+    let table = tokio::fs::read("/proc/self/mountinfo").await.unwrap_or_default();
+    if let Some(point) = foreign_mount(&String::from_utf8_lossy(&table), &staging) {
+        return Err(Error::MountedElsewhere(point.to_owned()));
+    }
     // A call that times out may still take effect, and the next pod would then get an empty directory.
     shared.csi.staged.lock().remove(&staging);
     shared.csi.unconfirmed.lock().remove(&staging);
@@ -108,4 +112,37 @@ async fn unstage(shared: &Shared, record: &Record) -> Result<(), Error> {
         driver.unstage(&volume.handle, shared.csi.layout().kubelet_path(&staging)).await?;
     }
     forget(shared, &volume).await
+}
+
+/// Returns another mount of the directory that is mounted at `staging`, which would break if the volume were
+/// detached. The mounts of drivers and pods do not count, because several volumes may use the same file share.
+fn foreign_mount<'a>(table: &'a str, staging: &Path) -> Option<&'a str> {
+    // The table has canonical paths, so compare only the part that names the volume.
+    let own = staging.strip_prefix(staging.ancestors().nth(3)?).ok()?;
+    let mut mounts = table.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(2);
+        Some(((fields.next()?, fields.next()?), fields.next()?))
+    });
+    let (source, _) = mounts.clone().find(|(_, point)| Path::new(point).ends_with(own))?;
+    let is_ours = |point: &str| ["/plugins/", "/pods/"].iter().any(|part| point.contains(*part));
+    mounts.find(|(other, point)| *other == source && !is_ours(point)).map(|(_, point)| point)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_foreign_mount_of_the_same_directory_delays_unstaging() {
+        let staging = Path::new("/agent/plugins/csi/d/a/globalmount");
+        for (other, expected) in [
+            ("8:1 / /mnt", Some("/mnt")),
+            ("8:2 / /mnt", None),
+            ("8:1 /sub /mnt", None),
+            ("8:1 / /kubelet/plugins/csi/d/b/globalmount", None),
+        ] {
+            let table = format!("2 1 8:1 / /kubelet/plugins/csi/d/a/globalmount rw\n3 1 {other} rw\n");
+            assert_eq!(foreign_mount(&table, staging), expected, "{other}");
+        }
+    }
 }
