@@ -24,6 +24,8 @@ pub const PULL_SECRETS_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of Secrets and credentials that are recorded as having access to an image. If the entry for
 /// a pod's credentials has been dropped, the pod must authenticate with the registry again.
 pub const PULL_PROOFS_MAX: usize = 200;
+/// Maximum number of different errors in the message of a pull that tried several credentials.
+pub const PULL_ERRORS_MAX: usize = 8;
 /// How long the runtime may take to finish a pull that the agent abandoned.
 pub const PULL_SETTLE: Duration = Duration::from_secs(5 * 60);
 /// Timeout for a credential provider, as upstream.

@@ -65,6 +65,16 @@ pub const EVICTIONS: Metric = Metric {
     labels: &["eviction_signal"],
     buckets: &[],
 };
+/// Duration of a successful image pull, including the wait for its turn.
+pub const IMAGE_PULL: Metric = Metric {
+    name: "kubelet_image_pull_duration_seconds",
+    help: "Time to pull an image, including the time in the queue.",
+    labels: &["image_size_in_bytes"],
+    buckets: &[
+        1.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 180.0, 240.0, 300.0, 360.0, 480.0, 600.0, 900.0, 1200.0,
+        1800.0, 2700.0, 3600.0,
+    ],
+};
 /// Removed images, by `age` or `space`.
 pub const IMAGES_COLLECTED: Metric = Metric {
     name: "kubelet_image_garbage_collected_total",

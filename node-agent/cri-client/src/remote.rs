@@ -284,7 +284,10 @@ impl Runtime for Remote {
         auth: Option<v1::AuthConfig>,
         sandbox: v1::PodSandboxConfig,
     ) -> Result<String> {
-        let request = v1::PullImageRequest { image: image_spec(name), auth, sandbox_config: Some(sandbox) };
+        // Runtimes can choose a snapshotter from the pod's annotations.
+        let image =
+            image_spec(name).map(|spec| v1::ImageSpec { annotations: sandbox.annotations.clone(), ..spec });
+        let request = v1::PullImageRequest { image, auth, sandbox_config: Some(sandbox) };
         let call = async { self.images.clone().pull_image(request).await };
         Ok(Box::pin(bounded(limits::PULL_TIMEOUT, call)).await?.image_ref)
     }

@@ -18,7 +18,7 @@ use crate::{
     ImageVerificationPolicy,
     cri::{self, PullProgress, Reference, v1},
     env::Sources,
-    limits, spec,
+    limits, measurements, spec,
     sys::clock::remaining,
     volume,
 };
@@ -49,12 +49,21 @@ impl Start {
             events.container_warning(&self.name, "InspectFailed", why.to_string());
             Failure::new(Reason::InvalidImageName, why.to_string())
         })?;
-        let inspect = |e: cri::Error| Failure::new(Reason::ImageInspectError, e.message);
-        let present = self.shared.runtime.image(&name).await.map_err(inspect)?;
+        let inspect = |e: cri::Error| {
+            let text = format!("Failed to inspect image {requested:?}: {e}");
+            events.container_warning(&self.name, "InspectFailed", text.clone());
+            Failure::new(Reason::ImageInspectError, text)
+        };
+        let present = match policy {
+            Policy::Always => None,
+            Policy::IfNotPresent | Policy::Never => {
+                self.shared.runtime.image(&name).await.map_err(inspect)?
+            }
+        };
         // The pull backoff ends early when `missing_image` appears on the node. Set it only if the image is
         // absent, because the backoff would otherwise end immediately.
         let missing_image = (policy != Policy::Always && present.is_none()).then(|| name.clone());
-        if let Some(image) = present.filter(|_| policy != Policy::Always)
+        if let Some(image) = present
             && self.may_use(requested, &reference, &image).await
         {
             let text = format!(
@@ -77,7 +86,7 @@ impl Start {
                 "Failed",
                 format!("Failed to pull image {requested:?}: {why}"),
             );
-            Failure { missing_image, ..Failure::new(Reason::ErrImagePull, why) }
+            Failure { missing_image, ..Failure::new(Reason::of_pull_error(&why), why) }
         })
     }
 
@@ -147,6 +156,11 @@ impl Start {
             image.size
         );
         events.container(&self.name, "Pulled", text);
+        self.shared.measurements.observe(
+            &measurements::IMAGE_PULL,
+            &[size_class(image.size)],
+            self.since(waiting),
+        );
         Ok(image)
     }
 
@@ -202,20 +216,51 @@ impl Start {
         let provided = self.shared.credential_providers.credentials(name).await;
         all.extend(provided.into_iter().map(|auth| Credentials { auth: Some(auth), proofs: Vec::new() }));
         let mut all = all.into_iter();
-        let mut credentials = all.next().unwrap_or_default();
+        let (mut credentials, mut errors) = (all.next().unwrap_or_default(), Vec::new());
         loop {
             let Credentials { auth, proofs } = credentials;
             match self.shared.runtime.pull_image(name, auth, self.sandbox_config(None)).await {
                 Ok(pulled) => return Ok((pulled, proofs)),
                 Err(e) if e.kind == cri::Kind::Timeout => return Err(e),
-                Err(e) => credentials = all.next().ok_or(e)?,
+                Err(e) if errors.len() < limits::PULL_ERRORS_MAX && !errors.contains(&e) => errors.push(e),
+                Err(_) => {}
             }
+            credentials = all.next().ok_or_else(|| combined(&errors))?;
         }
     }
 
     fn since(&self, begun: jiff::Timestamp) -> Duration {
         remaining(begun, self.shared.clock.now())
     }
+}
+
+/// Combines the errors of all credentials, without the status code if it is `Unknown`.
+fn combined(errors: &[cri::Error]) -> cri::Error {
+    let messages: Vec<&str> =
+        errors.iter().map(|e| e.message.trim_start_matches("rpc error: code = Unknown desc = ")).collect();
+    let text = messages.join(", ");
+    cri::Error::new(cri::Kind::Failed, if messages.len() > 1 { format!("[{text}]") } else { text })
+}
+
+/// Returns the size label of the kubelet's pull duration metric.
+fn size_class(bytes: u64) -> &'static str {
+    const MIB: u64 = 1 << 20;
+    const GIB: u64 = 1 << 30;
+    const CLASSES: [(u64, &str); 12] = [
+        (0, "N/A"),
+        (10 * MIB, "0-10MB"),
+        (100 * MIB, "10MB-100MB"),
+        (500 * MIB, "100MB-500MB"),
+        (GIB, "500MB-1GB"),
+        (5 * GIB, "1GB-5GB"),
+        (10 * GIB, "5GB-10GB"),
+        (20 * GIB, "10GB-20GB"),
+        (30 * GIB, "20GB-30GB"),
+        (40 * GIB, "30GB-40GB"),
+        (60 * GIB, "40GB-60GB"),
+        (100 * GIB, "60GB-100GB"),
+    ];
+    CLASSES.into_iter().find(|(max, _)| bytes <= *max).map_or("GT100GB", |(_, label)| label)
 }
 
 fn progress_text(image: &str, elapsed: Duration, progress: Option<PullProgress>) -> String {
@@ -241,6 +286,15 @@ fn mebibytes(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_errors_of_all_credentials_are_reported() {
+        let errors =
+            ["rpc error: code = Unknown desc = denied", "rpc error: code = NotFound desc = no such tag"]
+                .map(|text| cri::Error::new(cri::Kind::Failed, text));
+        assert_eq!(combined(&errors[..1]).message, "denied");
+        assert_eq!(combined(&errors).message, "[denied, rpc error: code = NotFound desc = no such tag]");
+    }
 
     #[test]
     fn the_progress_message_includes_available_details() {

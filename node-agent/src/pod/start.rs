@@ -123,7 +123,8 @@ impl Start {
             && failure.reason != Reason::Canceled
         {
             let text = match failure.reason {
-                Reason::ErrImagePull | Reason::ErrImageNeverPull | Reason::InvalidImageName => {
+                reason if reason.is_pull_error() => format!("Error: {reason}"),
+                Reason::ImageInspectError | Reason::ErrImageNeverPull | Reason::InvalidImageName => {
                     format!("Error: {}", failure.reason)
                 }
                 _ => format!("Error: {}", failure.message),

@@ -8,6 +8,8 @@ pub enum Reason {
     ImageInspectError,
     ErrImageNeverPull,
     ErrImagePull,
+    RegistryUnavailable,
+    SignatureValidationFailed,
     ImagePullBackOff,
     CreateContainerConfigError,
     CreateContainerError,
@@ -29,12 +31,28 @@ pub(super) enum Step {
 }
 
 impl Reason {
+    /// Returns the reason for a failed pull. A runtime selects a specific one by starting its error with it.
+    pub(in crate::pod) fn of_pull_error(message: &str) -> Self {
+        let specific = [Self::RegistryUnavailable, Self::SignatureValidationFailed];
+        specific
+            .into_iter()
+            .find(|reason| message.starts_with(&reason.to_string()))
+            .unwrap_or(Self::ErrImagePull)
+    }
+
+    /// Whether a pull has failed, so that `ImagePullBackOff` follows.
+    pub(in crate::pod) fn is_pull_error(self) -> bool {
+        matches!(self, Self::ErrImagePull | Self::RegistryUnavailable | Self::SignatureValidationFailed)
+    }
+
     pub(super) fn step(self) -> Step {
         match self {
             Self::InvalidImageName
             | Self::ImageInspectError
             | Self::ErrImageNeverPull
             | Self::ErrImagePull
+            | Self::RegistryUnavailable
+            | Self::SignatureValidationFailed
             | Self::ImagePullBackOff => Step::Image,
             Self::CreateContainerConfigError | Self::CreateContainerError | Self::Canceled => Step::Create,
             Self::RunContainerError

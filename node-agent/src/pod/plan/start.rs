@@ -349,15 +349,15 @@ fn show_failure(context: Context<'_>, plan: &mut Plan, container: &ContainerSpec
         plan.wake_at(after(now, limits::IMAGE_RECHECK));
     }
     let shown_until = after(failure.at, limits::PULL_ERROR_SHOWN);
-    if cause.reason == Reason::ErrImagePull && now >= shown_until {
+    if cause.reason.is_pull_error() && now >= shown_until {
         let text = format!("Back-off pulling image {:?}", container.image.as_deref().unwrap_or(""));
-        let message = format!("{text}: ErrImagePull: {}", cause.message);
+        let message = format!("{text}: {}: {}", cause.reason, cause.message);
         if enter_backoff(context, plan, name, Reason::ImagePullBackOff, message) {
             plan.events.push(Event::normal("BackOff", text).about(name));
             plan.events.push(Event::warning("Failed", "Error: ImagePullBackOff").about(name));
         }
     } else {
-        if cause.reason == Reason::ErrImagePull {
+        if cause.reason.is_pull_error() {
             plan.wake_at(shown_until);
         }
         plan.set_waiting(name, cause.reason, cause.message.clone());

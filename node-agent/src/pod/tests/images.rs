@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::{Node, is_ready};
+use super::{Node, is_ready, waiting};
 use crate::{
     ImageGc,
     cri::{Error, Kind},
@@ -31,5 +31,17 @@ async fn an_image_that_cannot_be_removed_does_not_block_the_others() {
         node.runtime.refuse("remove_image", 1, Error::new(Kind::Failed, "busy"));
         assert_eq!(collect(&shared, &options).await.is_ok(), options == disabled);
         assert_eq!(shared.runtime.list_images().await.unwrap().len(), left, "{options:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_runtime_can_name_the_reason_for_a_failed_pull() {
+    let node = Node::start().await;
+    let error =
+        Error::new(Kind::Failed, "rpc error: code = Unknown desc = SignatureValidationFailed: unsigned");
+    node.runtime.refuse("pull_image", u32::MAX, error);
+    node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
+    for reason in ["SignatureValidationFailed", "ImagePullBackOff"] {
+        node.wait_for_pod(reason, |pod| waiting(pod, "web") == reason).await;
     }
 }
