@@ -35,6 +35,11 @@ impl Link {
         Some(Self { name: format!("{stem}.log").into(), target: target.into() })
     }
 
+    /// Whether the link leads to a pod's log. Administrators add other links, so that collectors read them.
+    fn is_own(&self) -> bool {
+        self.target.starts_with(Path::new(host_paths::LOGS).join("pods"))
+    }
+
     /// Creates the link in `dir`. Succeeds if it already exists.
     pub fn create(&self, dir: &Path) -> io::Result<()> {
         match symlink(&self.target, dir.join(&self.name)) {
@@ -66,7 +71,7 @@ pub fn reconcile(dir: &Path, present: Vec<Link>, containers: &[v1::Container]) -
     for link in present {
         if missing.get(&link.name) == Some(&link) {
             missing.remove(&link.name);
-        } else {
+        } else if link.is_own() || !dir.join(&link.name).exists() {
             fs::remove_file(dir.join(link.name))?;
         }
     }
@@ -90,6 +95,16 @@ mod tests {
             metadata: Some(v1::ContainerMetadata { name: "c".into(), attempt }),
             ..v1::Container::default()
         }
+    }
+
+    #[test]
+    fn other_links_stay_until_they_dangle() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("file"), "").unwrap();
+        symlink("file", dir.path().join("kept.log")).unwrap();
+        symlink("missing", dir.path().join("dangling.log")).unwrap();
+        reconcile(dir.path(), list(dir.path()), &[]).unwrap();
+        assert_eq!(list(dir.path()), [Link { name: "kept.log".into(), target: "file".into() }]);
     }
 
     #[test]

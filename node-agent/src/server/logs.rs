@@ -1,12 +1,14 @@
 //! Reads CRI container logs, which may grow and be rotated during the read.
 //!
-//! Each line is `<RFC 3339 time> <stdout|stderr> <F|P> <content>`, where `P` marks a partial line.
+//! Each line is `<RFC 3339 time> <stdout|stderr> <F|P> <content>`, where `P` marks a partial line. With
+//! cri-dockerd, each line is a JSON object instead.
 
 use std::{io, os::unix::fs::MetadataExt, path::Path};
 
 use bytes::Bytes;
 use http::StatusCode;
 use jiff::{SignedDuration, Timestamp};
+use serde::Deserialize;
 use tokio::{
     fs::File,
     io::{AsyncReadExt, AsyncSeekExt, SeekFrom},
@@ -116,6 +118,12 @@ pub async fn copy(
             continue;
         }
         if !options.follow {
+            // A crash or a full disk can leave the last line unfinished. `tailLines` counts only whole lines.
+            if options.tail_lines.is_none()
+                && let Some(chunk) = writer.format(&pending)
+            {
+                drop(out.send(Ok(chunk)).await);
+            }
             return Ok(());
         }
         if let Some(next) = rotated.take() {
@@ -130,11 +138,11 @@ pub async fn copy(
         if is_last_read {
             return Ok(());
         }
-        polls += 1;
         if polls.is_multiple_of(POLLS_PER_STATUS_CHECK) {
             // After the container exits, read once more to get its final output.
             is_last_read = !is_running(runtime, &log.container_id).await;
         }
+        polls = polls.wrapping_add(1);
         tokio::select! {
             () = tokio::time::sleep(limits::LOG_POLL) => {}
             () = out.closed() => return Ok(()),
@@ -175,11 +183,8 @@ async fn reopen_if_rotated(file: &File, path: &Path) -> Option<File> {
     File::open(successor.await.ok()?).await.ok()
 }
 
-/// Returns the offset of the last `lines` lines before `end`.
+/// Returns the offset of the last `lines` whole lines before `end`.
 async fn tail_start(file: &mut File, end: u64, lines: u64) -> io::Result<u64> {
-    if lines == 0 {
-        return Ok(end);
-    }
     let (mut at, mut found) = (end, 0u64);
     let block_max = u64::try_from(BLOCK_BYTES).unwrap_or(u64::MAX);
     while at > 0 {
@@ -189,14 +194,10 @@ async fn tail_start(file: &mut File, end: u64, lines: u64) -> io::Result<u64> {
         let mut block = vec![0u8; usize::try_from(length).unwrap_or(BLOCK_BYTES)];
         file.read_exact(&mut block).await?;
         for (offset, _) in block.iter().enumerate().rev().filter(|(_, byte)| **byte == b'\n') {
-            let after = at + u64::try_from(offset).unwrap_or(0) + 1;
-            // A trailing newline does not start a new line.
-            if after < end {
-                found += 1;
-                if found == lines {
-                    return Ok(after);
-                }
+            if found == lines {
+                return Ok(at + u64::try_from(offset).unwrap_or(0) + 1);
             }
+            found += 1;
         }
     }
     Ok(0)
@@ -221,42 +222,77 @@ impl<'a> Writer<'a> {
     /// Consumes the complete lines in `pending` and returns their formatted output.
     fn take_lines(&mut self, pending: &mut Vec<u8>) -> Option<Bytes> {
         let end = pending.iter().rposition(|byte| *byte == b'\n')? + 1;
-        let mut out = Vec::with_capacity(end);
-        for line in pending[..end].split_inclusive(|byte| *byte == b'\n') {
-            self.line(line.strip_suffix(b"\n").unwrap_or(line), &mut out);
-        }
+        let chunk = self.format(&pending[..end]);
         pending.drain(..end);
+        chunk
+    }
+
+    fn format(&mut self, lines: &[u8]) -> Option<Bytes> {
+        let mut out = Vec::with_capacity(lines.len());
+        for line in lines.split_inclusive(|byte| *byte == b'\n') {
+            if let Some(record) = Record::parse(line) {
+                self.write(record, &mut out);
+            } else if let Ok(DockerRecord { time, stream, log }) = api::json::from_slice(line) {
+                self.write(
+                    Record { time: &time, stream: stream.as_bytes(), content: log.as_bytes() },
+                    &mut out,
+                );
+            }
+        }
         let length = usize::try_from(self.left).unwrap_or(usize::MAX).min(out.len());
         out.truncate(length);
         self.left -= u64::try_from(length).unwrap_or(self.left);
         (!out.is_empty()).then(|| Bytes::from(out))
     }
 
-    fn line(&mut self, line: &[u8], out: &mut Vec<u8>) {
-        let mut fields = line.splitn(4, |byte| *byte == b' ');
-        let (Some(time), Some(stream), Some(tag)) = (fields.next(), fields.next(), fields.next()) else {
-            return;
-        };
-        let content = fields.next().unwrap_or(&[]);
-        if self.options.stream.is_some_and(|wanted| wanted.as_bytes() != stream) || self.is_old(time) {
+    /// Appends a record, unless it is malformed or the options exclude it.
+    fn write(&mut self, Record { time, stream, content }: Record<'_>, out: &mut Vec<u8>) {
+        let Ok(written) = time.parse::<Timestamp>() else { return };
+        if self.options.stream.is_some_and(|wanted| wanted.as_bytes() != stream)
+            || self.options.since.is_some_and(|since| written < since)
+        {
             return;
         }
         if self.options.timestamps && self.line_begins {
-            out.extend_from_slice(time);
-            out.push(b' ');
+            // The kubelet always prints nine digits, so that timestamps sort and align. It keeps the offset.
+            let (clock, zone) = time.split_at(time.rfind(['Z', '+', '-']).unwrap_or(time.len()));
+            let (seconds, fraction) = clock.split_once('.').unwrap_or((clock, ""));
+            out.extend_from_slice(format!("{seconds}.{fraction:0<9}{zone} ").as_bytes());
         }
         out.extend_from_slice(content);
-        let partial = tag.split(|byte| *byte == b':').next() == Some(b"P");
-        if !partial {
-            out.push(b'\n');
-        }
-        self.line_begins = !partial;
+        self.line_begins = content.last().is_none_or(|byte| *byte == b'\n');
     }
+}
 
-    fn is_old(&self, time: &[u8]) -> bool {
-        let Some(since) = self.options.since else { return false };
-        let written = std::str::from_utf8(time).ok().and_then(|text| text.parse::<Timestamp>().ok());
-        written.is_some_and(|written| written < since)
+/// A line of a log file.
+#[derive(Clone, Copy)]
+struct Record<'a> {
+    time: &'a str,
+    stream: &'a [u8],
+    /// The container's output. It ends with a newline unless the next record continues it.
+    content: &'a [u8],
+}
+
+/// A line in the format of Docker's `json-file` driver.
+#[derive(Deserialize)]
+struct DockerRecord {
+    time: String,
+    stream: String,
+    log: String,
+}
+
+impl<'a> Record<'a> {
+    fn parse(line: &'a [u8]) -> Option<Self> {
+        let mut fields = line.splitn(4, |byte| *byte == b' ');
+        let time = str::from_utf8(fields.next()?).ok().filter(|time| !time.starts_with('{'))?;
+        let stream = fields.next().filter(|stream| matches!(*stream, b"stdout" | b"stderr"))?;
+        let is_partial = fields.next()?.split(|byte| *byte == b':').next() == Some(b"P");
+        let content = fields.next()?;
+        Some(Self {
+            time,
+            stream,
+            content: content.strip_suffix(b"\n").filter(|_| is_partial).unwrap_or(content),
+        })
     }
 }
 
@@ -274,10 +310,10 @@ mod tests {
                        2026-11-20T10:00:01.2Z stderr F o\n\
                        2026-11-20T10:00:02.1Z stdout F three\n";
 
-    async fn read(query: &str) -> String {
+    async fn read(log: &str, query: &str) -> String {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("0.log");
-        std::fs::write(&path, LOG).unwrap();
+        std::fs::write(&path, log).unwrap();
         let options = LogOptions::parse(&Query::of(Some(query)), Timestamp::UNIX_EPOCH).unwrap();
         let fake = Fake::new(Clock::System, &[]);
         let (sender, mut receiver) = mpsc::channel(16);
@@ -325,11 +361,31 @@ mod tests {
             ("stream=Stdout", "one\nthree\n"),
             (
                 "timestamps=true",
-                "2026-11-20T10:00:00.1Z one\n2026-11-20T10:00:01.1Z two\n2026-11-20T10:00:02.1Z three\n",
+                "2026-11-20T10:00:00.100000000Z one\n2026-11-20T10:00:01.100000000Z two\n\
+                 2026-11-20T10:00:02.100000000Z three\n",
             ),
         ];
         for (query, expected) in table {
-            assert_eq!(read(query).await, expected, "{query}");
+            assert_eq!(read(LOG, query).await, expected, "{query}");
+        }
+    }
+
+    #[tokio::test]
+    async fn unusual_lines_are_read_as_by_the_kubelet() {
+        let unfinished = "2026-11-20T10:00:00Z stdout F one\n2026-11-20T10:00:01Z stdout F tw";
+        let docker = r#"{"log":"a stdout F b\n","stream":"stdout","time":"2026-11-20T10:00:00Z"}"#;
+        for (log, query, expected) in [
+            (unfinished, "", "one\ntw"),
+            (unfinished, "tailLines=1", "one\n"),
+            ("the rest of a line\nnever stdout F a\n2026-11-20T10:00:00Z stdin F a\n", "", ""),
+            (
+                "2026-11-20T10:00:00-05:00 stdout F \n",
+                "timestamps=true",
+                "2026-11-20T10:00:00.000000000-05:00 \n",
+            ),
+            (docker, "", "a stdout F b\n"),
+        ] {
+            assert_eq!(read(log, query).await, expected, "{log} {query}");
         }
     }
 
