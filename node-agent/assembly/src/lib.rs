@@ -6,7 +6,6 @@
 mod agent;
 mod data_format;
 mod dns_process;
-mod image_settings;
 mod ingress_proxy;
 mod join;
 mod kubelet;

@@ -20,7 +20,7 @@ use operations::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, image_settings, kubelet::CrashLoopBackOff, registration, resolver::resolv_conf};
+use crate::{Error, kubelet::CrashLoopBackOff, registration, resolver::resolv_conf};
 
 /// Options of an [`Agent`](crate::Agent).
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -416,9 +416,6 @@ impl Options {
         if self.logs_otlp_url.is_some() || self.logs_elasticsearch_url.is_some() {
             return refuse("forwarding logs needs the feature pod-logs");
         }
-        image_settings::garbage_collection(self)?;
-        image_settings::pulls(self)?;
-        image_settings::log_rotation(self)?;
         for (key, value) in &self.node_labels {
             registration::check_label(key, value)?;
         }
@@ -570,9 +567,6 @@ impl Options {
             single_process_oom_kill: self.single_process_oom_kill,
             local_volume_trash_seconds: self.local_volume_trash_s,
             memory_swap: self.memory_swap,
-            image_gc: image_settings::garbage_collection(self).unwrap_or_default(),
-            image_pulls: image_settings::pulls(self).unwrap_or_default(),
-            log_rotation: image_settings::log_rotation(self).unwrap_or_default(),
             image_credential_provider_config: self.image_credential_provider_config.clone(),
             image_credential_provider_bin_dir: self.image_credential_provider_bin_dir.clone(),
             cgroup_root: format!("/kontiki-{}/pods", self.instance()),

@@ -1,6 +1,7 @@
 //! The settings that have the name and meaning of a `KubeletConfiguration` field.
 
 mod fields;
+mod images;
 
 use std::time::Duration;
 
@@ -58,6 +59,9 @@ impl Options {
             eviction_hard,
             eviction_pressure_transition_period: transition
                 .unwrap_or(defaults.eviction_pressure_transition_period),
+            image_gc: images::garbage_collection(self)?,
+            image_pulls: images::pulls(self)?,
+            log_rotation: images::log_rotation(self)?,
             shutdown_grace_period,
             shutdown_grace_period_critical_pods,
             ..defaults

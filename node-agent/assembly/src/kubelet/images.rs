@@ -4,6 +4,7 @@
 use api::quantity::Quantity;
 use node_agent::{ImageGc, ImagePulls, LogRotation, limits};
 
+use super::period;
 use crate::{Error, Options};
 
 /// The kubelet's `registryPullQPS`, which applies here once `registryBurst` is set.
@@ -11,22 +12,18 @@ const PULLS_PER_SECOND: u32 = 5;
 /// The kubelet's `registryBurst`.
 const PULL_BURST: u32 = 10;
 
-pub(crate) fn garbage_collection(of: &Options) -> Result<ImageGc, Error> {
-    let age = |key: &str, text: Option<&str>| {
-        let parsed = text.map(go_duration::parse).transpose();
-        parsed.map(|age| age.filter(|age| !age.is_zero())).map_err(|why| format!("{key}: {why}"))
-    };
+pub(super) fn garbage_collection(of: &Options) -> Result<ImageGc, Error> {
     let options = ImageGc {
         high_percent: of.image_gc_high_threshold_percent.unwrap_or(limits::IMAGE_DISK_PERCENT_HIGH),
         low_percent: of.image_gc_low_threshold_percent.unwrap_or(limits::IMAGE_DISK_PERCENT_LOW),
-        age_min: age("imageMinimumGCAge", of.image_minimum_gc_age.as_deref()).map_err(Error::Options)?,
-        age_max: age("imageMaximumGCAge", of.image_maximum_gc_age.as_deref()).map_err(Error::Options)?,
+        age_min: period("imageMinimumGCAge", &of.image_minimum_gc_age)?,
+        age_max: period("imageMaximumGCAge", &of.image_maximum_gc_age)?,
     };
     options.validate()?;
     Ok(options)
 }
 
-pub(crate) fn pulls(of: &Options) -> Result<ImagePulls, Error> {
+pub(super) fn pulls(of: &Options) -> Result<ImagePulls, Error> {
     let parallel_max = match (of.serialize_image_pulls, of.max_parallel_image_pulls) {
         (Some(true), Some(2..)) => {
             return Err(Error::options("maxParallelImagePulls cannot exceed 1 with serializeImagePulls"));
@@ -45,7 +42,7 @@ pub(crate) fn pulls(of: &Options) -> Result<ImagePulls, Error> {
     Ok(options)
 }
 
-pub(crate) fn log_rotation(of: &Options) -> Result<LogRotation, Error> {
+pub(super) fn log_rotation(of: &Options) -> Result<LogRotation, Error> {
     let bytes_max = match of.container_log_max_size.as_deref().filter(|text| !text.is_empty()) {
         None => Some(limits::LOG_BYTES_MAX),
         Some(text) => {
