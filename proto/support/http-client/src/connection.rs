@@ -184,4 +184,20 @@ mod tests {
             assert_eq!(answered(&reply).await.unwrap().body.unwrap(), "pong", "{headers}");
         }
     }
+
+    #[tokio::test]
+    async fn an_http2_exchange_closes_its_stream() {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let service = hyper::service::service_fn(|_: Request<Incoming>| {
+            let body = Full::new(Bytes::from_static(b"pong"));
+            std::future::ready(Ok::<_, std::convert::Infallible>(http::Response::new(body)))
+        });
+        let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        let client = async {
+            let request = Request::get("https://pod/").body(Bytes::new()).unwrap();
+            begin_http2_exchange(Box::new(near), request, 10).await.unwrap().into_body().await.unwrap()
+        };
+        let (body, _) = tokio::join!(client, builder.serve_connection(TokioIo::new(far), service));
+        assert_eq!(body, "pong");
+    }
 }
