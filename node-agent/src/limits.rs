@@ -210,6 +210,8 @@ pub const PLUGIN_RETRY: Policy = Policy::exact(Duration::from_millis(500), Durat
 
 /// Timeout for a device plugin call. Matches upstream's `PreStartContainer` timeout.
 pub const DEVICE_PLUGIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for a device plugin's `Allocate`, which may have to program a device. Upstream has none.
+pub const DEVICE_ALLOCATE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// How long a disconnected plugin's devices remain in the node's capacity, as upstream.
 pub const DEVICE_PLUGIN_GRACE: Duration = Duration::from_secs(5 * 60);
 /// Timeout for a DRA driver call, as upstream.

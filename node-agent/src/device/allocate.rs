@@ -1,4 +1,4 @@
-//! Device allocation. Devices for all of a pod's containers are selected when the first container starts.
+//! Device allocation. Devices for all of a pod's containers are selected before its sandbox is created.
 
 use std::{fs, os::unix::fs::FileTypeExt, path::Path};
 
@@ -13,6 +13,16 @@ use super::{
     plugin::Plugin,
 };
 use crate::{cri::v1, limits, shared::Shared, spec, volume::csi::layout::Layout};
+
+/// Allocates the devices of all of a pod's containers. Call this before creating the sandbox, because CNI
+/// plugins such as Multus look up the pod's network devices in the pod resources API.
+pub async fn allocate_all(shared: &Shared, pod: &Pod) -> Result<(), Error> {
+    for resource in plan::demands(pod).into_keys() {
+        let assigned = assignment(shared, pod, &resource).await;
+        assigned.map_err(|why| Error::Plugin(resource, Box::new(why)))?;
+    }
+    Ok(())
+}
 
 /// Allocates a container's devices and adds them to its CRI configuration.
 pub async fn add_devices(
@@ -36,24 +46,35 @@ async fn allocate_resource(
     container: &str,
     resource: &str,
 ) -> Result<Option<ContainerAllocateResponse>, Error> {
-    let (plugins, uid) = (&shared.devices, spec::uid(pod));
-    let turn = plugins.choosing.lock(resource.to_owned()).await;
-    let mut assignment = match plugins.assigned.get(uid).and_then(|mut has| has.remove(resource)) {
-        Some(assignment) if assignment.boot_id == shared.facts.boot_id => assignment,
-        None if !plugins.resources.borrow().contains_key(resource) => return Ok(None),
-        earlier => {
-            let assignment = assign(shared, pod, resource, earlier.unwrap_or_default()).await?;
-            plugins.assigned.update(uid, |has| drop(has.insert(resource.to_owned(), assignment.clone())))?;
-            assignment
-        }
-    };
-    drop(turn);
+    let Some(mut assignment) = assignment(shared, pod, resource).await? else { return Ok(None) };
     let Some(granted) = assignment.containers.remove(container) else { return Ok(None) };
     if assignment.pre_start {
-        wait_for(plugins, resource).await?.0.pre_start(&granted.ids).await?;
+        wait_for(&shared.devices, resource).await?.0.pre_start(&granted.ids).await?;
     }
     let bytes = STANDARD.decode(granted.response)?;
     Ok(Some(ContainerAllocateResponse::decode(bytes.as_slice())?))
+}
+
+/// Returns a pod's devices of a resource, and assigns them first if needed. Returns `None` if the resource has
+/// no plugin.
+async fn assignment(shared: &Shared, pod: &Pod, resource: &str) -> Result<Option<Assignment>, Error> {
+    let (plugins, uid) = (&shared.devices, spec::uid(pod));
+    let current = || plugins.assigned.get(uid).and_then(|mut has| has.remove(resource));
+    let is_valid = |assignment: &Assignment| assignment.boot_id == shared.facts.boot_id;
+    // A container restart must not wait for the allocation of another pod.
+    if let Some(assignment) = current().filter(is_valid) {
+        return Ok(Some(assignment));
+    }
+    let _turn = plugins.choosing.lock(resource.to_owned()).await;
+    match current() {
+        Some(assignment) if is_valid(&assignment) => Ok(Some(assignment)),
+        None if !plugins.resources.borrow().contains_key(resource) => Ok(None),
+        earlier => {
+            let assignment = assign(shared, pod, resource, earlier.unwrap_or_default()).await?;
+            plugins.assigned.update(uid, |has| drop(has.insert(resource.to_owned(), assignment.clone())))?;
+            Ok(Some(assignment))
+        }
+    }
 }
 
 /// Selects devices for all containers and calls the plugin's `Allocate`. After a reboot, containers get their

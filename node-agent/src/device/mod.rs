@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! plugin ──Register──▶ kubelet.sock ──ListAndWatch──▶ capacity and allocatable of the Node ──▶ the scheduler sends a pod
-//!        pod admission: devices are counted ──▶ first container start: Allocate ──▶ pod termination: devices are released
+//!        pod admission: devices are counted ──▶ before the sandbox: Allocate ──▶ pod termination: devices are released
 //! ```
 //!
 //! A device is never assigned to two pods. Assignments are checkpointed before use, so they survive an agent

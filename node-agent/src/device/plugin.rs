@@ -10,7 +10,7 @@ use super::{
     plan::{Ids, Pool},
 };
 use crate::{
-    limits::{DEVICE_PLUGIN_TIMEOUT, PLUGIN_TIMEOUT},
+    limits::{DEVICE_ALLOCATE_TIMEOUT, DEVICE_PLUGIN_TIMEOUT, PLUGIN_TIMEOUT},
     sys::socket::{self, CallError, call_plugin},
 };
 
@@ -66,7 +66,7 @@ impl Plugin {
         let container_request = v1::ContainerAllocateRequest { devices_ids: ids.iter().cloned().collect() };
         let mut client = self.client.clone();
         let call = client.allocate(v1::AllocateRequest { container_requests: vec![container_request] });
-        let response = call_plugin("Allocate", DEVICE_PLUGIN_TIMEOUT, call).await?;
+        let response = call_plugin("Allocate", DEVICE_ALLOCATE_TIMEOUT, call).await?;
         response.container_responses.into_iter().next().ok_or(Error::EmptyResponse)
     }
 

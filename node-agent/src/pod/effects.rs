@@ -3,7 +3,7 @@
 
 use std::{io, sync::Arc};
 
-use client::DeleteParams;
+use client::{DeleteParams, error::chain};
 use k8s_openapi::api::{core::v1::Pod, node::v1::RuntimeClass};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     cri::{self, v1},
-    dra, env, log_archive,
+    device, dra, env, log_archive,
     references::PodReferences,
     shared::Shared,
     spec,
@@ -128,6 +128,8 @@ async fn create_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result
         return Err(cri::Error::new(cri::Kind::Failed, why));
     }
     let handler = handler(shared, pod).await?;
+    let allocated = Box::pin(device::allocate::allocate_all(shared, pod)).await;
+    allocated.map_err(|why| cri::Error::new(cri::Kind::Failed, chain(&why)))?;
     let users = shared.host.user_namespace(&shared.options, pod).map_err(failed)?;
     if users.is_some() && !supports_users(&shared.runtime.handlers().await?, &handler) {
         // Fail instead of running the pod with less isolation than it requested.

@@ -52,6 +52,14 @@ pub async fn a_plugin_gives_each_device_to_one_pod(stage: &mut Stage) {
     stage.wait_for_pod("second", "unhealthy", |pod| health(pod) == unhealthy).await;
 
     remove(stage, &["first", "greedy"]).await;
+    // A CNI plugin needs the devices before any container is created.
+    let mut early = requesting("1");
+    early["containers"][0]["image"] = json!("missing:1");
+    early["containers"][0]["imagePullPolicy"] = json!("Never");
+    stage.create_pod("early", early).await;
+    wait_for_event(stage, "missing:1").await;
+    assert_eq!(resources_of(stage, "early").await.devices[0].device_ids, ["c"]);
+    remove(stage, &["early"]).await;
     stage.run_pod("third", requesting("2")).await;
     assert_eq!(stage.exec("third", "c", "echo $ZEROS").await, "a,c\n");
     drop(running);
