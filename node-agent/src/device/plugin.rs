@@ -25,8 +25,16 @@ pub struct Plugin {
 }
 
 impl Plugin {
-    /// Connects to the plugin at `socket` and fetches its options.
+    /// Connects to the plugin at `socket` and fetches its options. Some plugins register before they listen.
     pub async fn connect(resource: &str, socket: &Path) -> Result<Self, CallError> {
+        let listening = async {
+            let mut backoff = retry::FAILOVER.backoff();
+            while !socket::is_listening(socket).await {
+                backoff.wait().await;
+            }
+        };
+        // After a timeout, the call below reports the error.
+        drop(tokio::time::timeout(PLUGIN_TIMEOUT, listening).await);
         let mut client = DevicePluginClient::new(socket::channel(socket));
         let call = client.get_device_plugin_options(v1::Empty {});
         let options = call_plugin("GetDevicePluginOptions", PLUGIN_TIMEOUT, call).await?;

@@ -94,12 +94,12 @@ struct Service {
 impl Registration for Service {
     async fn register(&self, request: Request<v1::RegisterRequest>) -> Result<Response<v1::Empty>, Status> {
         let v1::RegisterRequest { version, endpoint, resource_name, .. } = request.into_inner();
-        if !Path::new(&endpoint).components().all(|part| matches!(part, Component::Normal(_))) {
+        let Some(socket) = socket_in(&self.dir, &endpoint) else {
             return Err(Status::invalid_argument(format!(
                 "the endpoint {endpoint:?} is not in the directory of kubelet.sock"
             )));
-        }
-        match register(&self.shared.devices, &resource_name, &[version], &self.dir.join(endpoint)).await {
+        };
+        match register(&self.shared.devices, &resource_name, &[version], &socket).await {
             Ok(()) => Ok(Response::new(v1::Empty {})),
             Err(error) => {
                 let error = chain(&error);
@@ -108,6 +108,12 @@ impl Registration for Service {
             }
         }
     }
+}
+
+/// Resolves a plugin's endpoint, which is relative to `dir` even if it starts with a slash.
+fn socket_in(dir: &Path, endpoint: &str) -> Option<PathBuf> {
+    let relative = Path::new(endpoint.trim_start_matches('/'));
+    relative.components().all(|part| part != Component::ParentDir).then(|| dir.join(relative))
 }
 
 /// Runs one watcher per resource. When a new plugin registers, the resource's previous watcher is dropped, so
@@ -171,5 +177,27 @@ fn change(plugins: &Plugins, resource: &str, edit: impl FnOnce(&mut Resource)) {
         && let Err(error) = checkpoint::write(&plugins.resources_file, &after)
     {
         warn!(%error, "cannot checkpoint devices; after a restart they are unknown until their plugins register");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_endpoint_stays_in_the_plugin_directory() {
+        for endpoint in ["a.sock", "./a.sock", "/a.sock"] {
+            assert_eq!(socket_in(Path::new("/d"), endpoint), Some(PathBuf::from("/d/a.sock")), "{endpoint}");
+        }
+        assert_eq!(socket_in(Path::new("/d"), "../a.sock"), None);
+    }
+
+    #[tokio::test]
+    async fn a_plugin_may_register_before_it_listens() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("late.sock");
+        let mut connecting = Box::pin(Plugin::connect("a.com/gpu", &path));
+        let early = tokio::time::timeout(std::time::Duration::from_millis(200), &mut connecting).await;
+        assert!(early.is_err(), "the agent is still waiting");
     }
 }

@@ -44,6 +44,12 @@ pub fn channel(socket: &Path) -> Channel {
     Endpoint::from_static("http://localhost").connect_with_connector_lazy(tower::service_fn(connect))
 }
 
+/// Whether a process accepts connections on `socket`.
+pub async fn is_listening(socket: &Path) -> bool {
+    let Ok((address, _directory)) = address(socket) else { return false };
+    UnixStream::connect(address).await.is_ok()
+}
+
 /// Listens on `socket`, replacing any existing file and creating the directory if needed. Other users cannot
 /// access the socket or the directory.
 pub fn listen(socket: &Path) -> io::Result<BoxStream<'static, io::Result<Connection>>> {
