@@ -15,7 +15,7 @@ use tower::BoxError;
 use tracing::warn;
 
 use crate::{
-    device::plan::Ids,
+    device::{Plugins, plan::Ids},
     dra::claim::{self, UsedDevice},
     shared::Shared,
     spec::{self, Role},
@@ -57,7 +57,7 @@ impl PodResourcesLister for Service {
         _: Request<v1::AllocatableResourcesRequest>,
     ) -> Result<Response<v1::AllocatableResourcesResponse>, Status> {
         Ok(Response::new(v1::AllocatableResourcesResponse {
-            devices: devices(self.shared.devices.healthy()),
+            devices: devices(&self.shared.devices, self.shared.devices.healthy()),
             cpu_ids: self.shared.cpus.allocatable().into_iter().map(i64::from).collect(),
         }))
     }
@@ -102,7 +102,7 @@ impl Service {
         let used = claim::devices(pod, container, &claims).unwrap_or_default();
         v1::ContainerResources {
             name: container.name.clone(),
-            devices: devices(self.shared.devices.of_container(uid, &container.name)),
+            devices: devices(&self.shared.devices, self.shared.devices.of_container(uid, &container.name)),
             cpu_ids: self
                 .shared
                 .cpus
@@ -116,13 +116,23 @@ impl Service {
     }
 }
 
-fn devices(by_resource: BTreeMap<String, Ids>) -> Vec<v1::ContainerDevices> {
-    let present = by_resource.into_iter().filter(|(_, ids)| !ids.is_empty());
-    let row = |(resource_name, ids): (String, Ids)| v1::ContainerDevices {
-        resource_name,
-        device_ids: Vec::from_iter(ids),
-    };
-    present.map(row).collect()
+/// Returns one entry for each device and NUMA node, like the kubelet.
+fn devices(plugins: &Plugins, by_resource: BTreeMap<String, Ids>) -> Vec<v1::ContainerDevices> {
+    let mut rows = Vec::new();
+    for (resource, ids) in by_resource {
+        for id in ids {
+            let row = |node: Option<i64>| v1::ContainerDevices {
+                resource_name: resource.clone(),
+                device_ids: vec![id.clone()],
+                topology: node.map(|id| v1::TopologyInfo { nodes: vec![v1::NumaNode { id }] }),
+            };
+            match plugins.numa_nodes(&resource, &id).as_slice() {
+                [] => rows.push(row(None)),
+                nodes => rows.extend(nodes.iter().copied().map(Some).map(row)),
+            }
+        }
+    }
+    rows
 }
 
 /// Converts the devices of one claim. `devices` must not be empty.
@@ -132,6 +142,7 @@ fn of_claim(devices: &[UsedDevice<'_>]) -> v1::DynamicResource {
         driver_name: used.driver.to_owned(),
         pool_name: used.device.pool.clone(),
         device_name: used.device.name.clone(),
+        share_id: used.device.share.clone(),
     };
     v1::DynamicResource {
         claim_name: devices[0].claim.name.clone(),

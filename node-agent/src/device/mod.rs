@@ -82,6 +82,8 @@ struct Resource {
     /// All device IDs. Cleared when a disconnected plugin's grace period expires.
     all: Ids,
     healthy: Ids,
+    /// The NUMA nodes of each device that has any, as last reported.
+    numa_nodes: BTreeMap<String, Vec<i64>>,
 }
 
 /// The devices of one extended resource that are assigned to a pod.
@@ -141,6 +143,15 @@ impl Plugins {
     /// The healthy devices, by resource.
     pub fn healthy(&self) -> BTreeMap<String, Ids> {
         self.resources.borrow().iter().map(|(name, of)| (name.clone(), of.healthy.clone())).collect()
+    }
+
+    /// Returns the NUMA nodes that a device is attached to.
+    pub fn numa_nodes(&self, resource: &str, id: &str) -> Vec<i64> {
+        self.resources
+            .borrow()
+            .get(resource)
+            .and_then(|of| of.numa_nodes.get(id).cloned())
+            .unwrap_or_default()
     }
 
     /// Subscribes to changes in devices or their health.

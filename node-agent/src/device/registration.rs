@@ -149,12 +149,17 @@ async fn listen(plugins: &Plugins, plugin: Plugin) -> Result<(), CallError> {
     while let Some(list) = lists.message().await.map_err(|status| CallError("ListAndWatch", status))? {
         let healthy =
             list.devices.iter().filter(|device| device.health == "Healthy").map(|d| d.id.clone()).collect();
+        let numa_nodes = list.devices.iter().filter_map(numa_nodes).collect();
         let all = list.devices.into_iter().map(|device| device.id).collect();
         change(plugins, &plugin.resource, |known| {
-            *known = Resource { plugin: Some(plugin.clone()), all, healthy }
+            *known = Resource { plugin: Some(plugin.clone()), all, healthy, numa_nodes }
         });
     }
     Ok(())
+}
+
+fn numa_nodes(device: &v1::Device) -> Option<(String, Vec<i64>)> {
+    Some((device.id.clone(), device.topology.as_ref()?.nodes.iter().map(|node| node.id).collect()))
 }
 
 /// Removes a disconnected plugin's devices after the grace period.

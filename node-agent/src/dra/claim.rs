@@ -33,6 +33,9 @@ pub struct Device {
     pub pool: String,
     /// The device name within the pool.
     pub name: String,
+    /// The ID of this claim's share, if several claims can use the device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share: Option<String>,
     /// The CDI device IDs passed to the runtime.
     pub cdi: Vec<String>,
 }
@@ -160,6 +163,7 @@ mod tests {
             requests: requests.iter().map(|request| (*request).to_owned()).collect(),
             pool: "pool".into(),
             name: name.into(),
+            share: None,
             cdi: Vec::new(),
         };
         let devices = vec![device("a", &["small"]), device("b", &["large/fast"]), device("c", &[])];

@@ -88,6 +88,7 @@ fn device(prepared: v1::Device) -> Device {
         requests: prepared.request_names,
         pool: prepared.pool_name,
         name: prepared.device_name,
+        share: prepared.share_id,
         cdi: prepared.cdi_device_ids,
     }
 }

@@ -66,6 +66,7 @@ impl DraPlugin for Driver {
                 pool_name: "n1".into(),
                 device_name: "gpu-0".into(),
                 cdi_device_ids: vec![format!("example.com/gpu={name}")],
+                share_id: Some("half".into()),
                 ..v1::Device::default()
             };
             (uid, v1::NodePrepareResourceResponse { devices: vec![device], error: String::new() })

@@ -27,7 +27,9 @@ pub async fn a_plugin_gives_each_device_to_one_pod(stage: &mut Stage) {
     stage.run_pod("first", requesting("1")).await;
     assert_eq!(stage.exec("first", "c", devices).await, "c /dev/zero-c\n2\n");
     assert_eq!(*plugin.calls.lock(), ["allocate c", "reset c"]);
-    assert_eq!(resources_of(stage, "first").await.devices[0].device_ids, ["c"]);
+    let listed = resources_of(stage, "first").await.devices.remove(0);
+    assert_eq!(listed.device_ids, ["c"]);
+    assert_eq!(listed.topology.unwrap().nodes[0].id, 1);
 
     // A restarted agent restores device assignments before the plugin reconnects, and new pods wait for the
     // plugin.
@@ -94,6 +96,7 @@ pub async fn a_claim_is_prepared_for_as_long_as_pods_use_it(stage: &mut Stage) {
     }
     let claimed = resources_of(stage, "two").await.dynamic_resources.remove(0);
     assert_eq!((&*claimed.claim_name, &*claimed.claim_resources[0].device_name), ("gpu", "gpu-0"));
+    assert_eq!(claimed.claim_resources[0].share_id.as_deref(), Some("half"));
 
     // A restarted agent knows that the other pod still uses the claim, and can unprepare the claim even after
     // the ResourceClaim is deleted.

@@ -74,7 +74,7 @@ impl DevicePlugin for Plugin {
         let device = |(id, is_healthy): (&str, bool)| v1::Device {
             id: id.into(),
             health: if is_healthy { "Healthy" } else { "Unhealthy" }.into(),
-            topology: None,
+            topology: Some(v1::TopologyInfo { nodes: vec![v1::NumaNode { id: 1 }] }),
         };
         let lists = WatchStream::new(self.devices.subscribe())
             .map(move |all| Ok(v1::ListAndWatchResponse { devices: all.into_iter().map(device).collect() }));
