@@ -23,6 +23,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "kubelet/registration.proto",
         "kubelet/device_plugin.proto",
         "kubelet/dra.proto",
+        "kubelet/dra_health.proto",
         "kubelet/pod_resources.proto",
     ];
     let descriptors = protox::compile(etcd.into_iter().chain(ours).chain(kubernetes).chain(kubelet), ["."])?;

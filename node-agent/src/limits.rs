@@ -216,7 +216,13 @@ pub const DEVICE_ALLOCATE_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 pub const DEVICE_PLUGIN_GRACE: Duration = Duration::from_secs(5 * 60);
 /// Timeout for a DRA driver call, as upstream.
 pub const DRA_TIMEOUT: Duration = Duration::from_secs(45);
-/// Delay before deleting a deregistered DRA driver's ResourceSlices, as upstream. Leaves time for the
+/// Interval for reconnecting to a DRA driver's health stream, as upstream.
+pub const DRA_CHECK: Duration = Duration::from_secs(5);
+/// How long a DRA driver's health report is valid by default, as upstream.
+pub const DRA_HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest device health message that the API accepts.
+pub const DRA_HEALTH_MESSAGE_BYTES_MAX: usize = 1_024;
+/// Delay before deleting a stopped DRA driver's ResourceSlices, as upstream. Leaves time for the
 /// driver's pod to be replaced.
 pub const DRA_WIPE_DELAY: Duration = Duration::from_secs(30);
 

@@ -37,8 +37,8 @@ pub enum Error {
     NoName,
     #[error("no handler registered for plugin type: {0} at socket {1}")]
     UnknownType(String, PathBuf),
-    #[error("DRA driver {0}: none of the services {1:?} is supported, only {2} is")]
-    DraServices(String, Vec<String>, &'static str),
+    #[error("DRA driver {0}: none of the services {1:?} is supported, only {2:?} are")]
+    DraServices(String, Vec<String>, [&'static str; 2]),
     #[error("requested API versions {0:?} are not supported, only {1:?} is")]
     DeviceVersions(Vec<String>, &'static str),
     #[error("the ResourceName {0:?} is invalid")]
@@ -136,7 +136,7 @@ impl Registry {
                 // does not know. Device plugins need no call, because they are removed when their
                 // `ListAndWatch` stream ends.
                 csi::registration::deregister(&shared, &socket).await;
-                dra::registration::deregister(&shared, &socket).await;
+                dra::registration::deregister(&shared.dra, &socket);
                 Ok(())
             });
         }

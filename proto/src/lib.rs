@@ -13,6 +13,7 @@
 //! | [`registration`] | the kubelet's pluginregistration v1 | the node agent and plugins of its node |
 //! | [`device_plugin`] | the kubelet's deviceplugin v1beta1 | the node agent and device plugins |
 //! | [`dra`] | the kubelet's dra v1 | the node agent and DRA drivers |
+//! | [`dra_health`] | the kubelet's dra-health v1alpha1 | the node agent and DRA drivers |
 //! | [`pod_resources`] | the kubelet's podresources v1 | the node agent and device monitoring agents |
 //! | [`kms`] | Kubernetes KMS v2 | the API server and a KMS plugin |
 //!
@@ -94,6 +95,11 @@ pub mod device_plugin {
 /// The kubelet dynamic resource allocation (DRA) plugin API.
 pub mod dra {
     tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
+}
+
+/// The API through which DRA drivers report device health.
+pub mod dra_health {
+    tonic::include_proto!("v1alpha1");
 }
 
 /// The kubelet pod resources API, which lists each container's devices and CPUs.

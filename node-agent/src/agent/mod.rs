@@ -366,6 +366,7 @@ fn spawn_upkeep(
         Watchdog::new(shared(), pods.clone(), orders, hard, soft).run(shutdown()),
     );
     parts.spawn_essential_infallible("plugin watcher", plugin_watcher::run(shared(), shutdown()));
+    parts.spawn_essential_infallible("DRA drivers", dra::monitor::run(shared(), shutdown()));
     parts.spawn_essential_infallible("pod resources", pod_resources::run(shared(), pods.clone(), shutdown()));
     parts.spawn_essential_infallible(
         "volume maintenance",

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::{
-    core::v1::{Container, Pod, PodResourceClaim},
+    core::v1::{Container, Pod, PodResourceClaim, ResourceHealth, ResourceStatus},
     resource::v1::ResourceClaim,
 };
 use serde::{Deserialize, Serialize};
 
-use super::Error;
+use super::{Error, health::Health};
 use crate::spec;
 
 /// A checkpointed claim, with enough data to unprepare it without the API server.
@@ -57,6 +57,14 @@ impl Claim {
     pub fn of(object: &ResourceClaim, pod: &Pod) -> Result<Self, Error> {
         let name = object.metadata.name.clone().unwrap_or_default();
         let uid = object.metadata.uid.clone().unwrap_or_default();
+        let mut generated = spec::status(pod).resource_claim_statuses.iter().flatten();
+        let mut owners = object.metadata.owner_references.iter().flatten();
+        if generated
+            .any(|entry| entry.resource_claim_name.as_ref() == Some(&name) && is_template(pod, &entry.name))
+            && !owners.any(|owner| owner.controller == Some(true) && owner.uid == spec::uid(pod))
+        {
+            return Err(Error::NotOwned(name));
+        }
         let status = object.status.as_ref();
         let mut consumers = status.into_iter().flat_map(|status| status.reserved_for.iter().flatten());
         if !consumers.any(|consumer| consumer.uid == spec::uid(pod)) {
@@ -69,6 +77,12 @@ impl Claim {
         let drivers = results.map(|result| (result.driver.clone(), None)).collect();
         Ok(Self { namespace: spec::namespace(pod).to_owned(), name, uid, drivers })
     }
+}
+
+/// Whether the pod's `resourceClaims` entry with this name refers to a template.
+fn is_template(pod: &Pod, entry: &str) -> bool {
+    let mut entries = spec::of(pod).resource_claims.iter().flatten();
+    entries.any(|known| known.name == entry && known.resource_claim_name.is_none())
 }
 
 /// Returns the names of a pod's ResourceClaims, including the one that the scheduler created for extended
@@ -100,8 +114,46 @@ pub fn devices<'a>(
     container: &Container,
     claims: &'a [Claim],
 ) -> Result<Vec<UsedDevice<'a>>, Error> {
+    select(&requests(pod, container)?, claims)
+}
+
+/// Returns the status of each claim reference of a container whose claim is prepared.
+pub fn statuses(
+    pod: &Pod,
+    container: &Container,
+    claims: &[Claim],
+    health: impl Fn(UsedDevice<'_>) -> Option<Health>,
+) -> Vec<ResourceStatus> {
+    let mut statuses = Vec::new();
+    for reference in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
+        let Ok(Some(claim)) = resolve(pod, &reference.name) else { continue };
+        let request = reference.request.as_deref().filter(|request| !request.is_empty());
+        let mut rows: Vec<ResourceHealth> = Vec::new();
+        for used in select(&[(claim, request)], claims).unwrap_or_default() {
+            let Device { pool, name, cdi, .. } = used.device;
+            let resource_id =
+                cdi.first().cloned().unwrap_or_else(|| format!("{}/{pool}/{name}", used.driver));
+            let Health { status, message } =
+                health(used).unwrap_or(Health { status: "Unknown", message: None });
+            if rows.iter().all(|row| row.resource_id != resource_id) {
+                rows.push(ResourceHealth { health: Some(status.to_owned()), message, resource_id });
+            }
+        }
+        if !rows.is_empty() {
+            let suffix = request.map(|request| format!("/{request}")).unwrap_or_default();
+            statuses.push(ResourceStatus {
+                name: format!("claim:{}{suffix}", reference.name),
+                resources: Some(rows),
+            });
+        }
+    }
+    statuses
+}
+
+/// Selects the devices of these claim names and optional request names.
+fn select<'a>(requests: &[(&str, Option<&str>)], claims: &'a [Claim]) -> Result<Vec<UsedDevice<'a>>, Error> {
     let mut used: Vec<UsedDevice<'a>> = Vec::new();
-    for (name, request) in requests(pod, container)? {
+    for &(name, request) in requests {
         let unprepared = || Error::NotPrepared(name.to_owned());
         let claim = claims.iter().rfind(|claim| claim.name == name).ok_or_else(unprepared)?;
         for (driver, devices) in &claim.drivers {
@@ -124,16 +176,20 @@ pub fn devices<'a>(
 fn requests<'a>(pod: &'a Pod, container: &'a Container) -> Result<Vec<(&'a str, Option<&'a str>)>, Error> {
     let mut all = Vec::new();
     for claim_ref in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
-        let entry = spec::of(pod).resource_claims.iter().flatten().find(|entry| entry.name == claim_ref.name);
-        let entry = entry.ok_or_else(|| Error::UnknownClaim(claim_ref.name.clone()))?;
         let request = claim_ref.request.as_deref().filter(|request| !request.is_empty());
-        all.extend(name(pod, entry)?.map(|name| (name, request)));
+        all.extend(resolve(pod, &claim_ref.name)?.map(|name| (name, request)));
     }
     if let Some(extended) = &spec::status(pod).extended_resource_claim_status {
         let own = extended.request_mappings.iter().filter(|mapping| mapping.container_name == container.name);
         all.extend(own.map(|own| (extended.resource_claim_name.as_str(), Some(own.request_name.as_str()))));
     }
     Ok(all)
+}
+
+/// Like [`name`], but takes the name of the entry.
+fn resolve<'a>(pod: &'a Pod, entry: &str) -> Result<Option<&'a str>, Error> {
+    let found = spec::of(pod).resource_claims.iter().flatten().find(|known| known.name == entry);
+    name(pod, found.ok_or_else(|| Error::UnknownClaim(entry.to_owned()))?)
 }
 
 #[cfg(test)]
@@ -219,5 +275,34 @@ mod tests {
             "pod p (u) is not allowed to use ResourceClaim c (1)"
         );
         assert_eq!(of("u", json!(null)).unwrap_err().to_string(), "ResourceClaim c: not allocated");
+    }
+
+    #[test]
+    fn a_generated_claim_must_belong_to_the_pod() {
+        for (owner, is_owned) in [("u", true), ("other", false)] {
+            let owners =
+                json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": owner, "controller": true}]);
+            let status =
+                json!({"allocation": {}, "reservedFor": [{"resource": "pods", "name": "p", "uid": "u"}]});
+            let object = json!({"metadata": {"name": "p-own", "ownerReferences": owners}, "spec": {}, "status": status});
+            assert_eq!(
+                Claim::of(&serde_json::from_value(object).unwrap(), &pod(json!([]))).is_ok(),
+                is_owned
+            );
+        }
+    }
+
+    #[test]
+    fn each_claim_reference_has_the_health_of_its_devices() {
+        let pod = pod(json!([{"name": "own", "request": "large"}, {"name": "needless"}]));
+        let hot = Health { status: "Unhealthy", message: Some("hot".into()) };
+        let found = statuses(&pod, &spec::regular(&pod)[0], &[prepared("p-own")], |used| {
+            (used.device.name == "b").then(|| hot.clone())
+        });
+        let rows = json!([
+            {"resourceID": "d/pool/b", "health": "Unhealthy", "message": "hot"},
+            {"resourceID": "d/pool/c", "health": "Unknown"},
+        ]);
+        assert_eq!(json!(found), json!([{"name": "claim:own/large", "resources": rows}]));
     }
 }

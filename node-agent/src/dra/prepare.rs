@@ -1,42 +1,96 @@
 //! Prepares and unprepares a pod's claims. Both operations are idempotent.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::{core::v1::Pod, resource::v1::ResourceClaim};
 use proto::dra as v1;
 
 use super::{
     Drivers, Error,
     claim::{self, Claim, Device},
+    client::Client,
 };
-use crate::{checkpoint, limits::DRA_TIMEOUT, shared::Shared, spec, sys::socket::call_plugin};
+use crate::{checkpoint, shared::Shared, spec};
 
 /// Prepares all of a pod's claims. Called for each new sandbox, because preparation does not survive a
-/// reboot.
+/// reboot. Nothing is prepared unless the pod may use all of its claims.
 pub async fn prepare(shared: &Shared, pod: &Pod) -> Result<(), Error> {
-    let (drivers, uid) = (&shared.dra, spec::uid(pod));
+    let mut claims = Vec::new();
     for name in claim::names(pod)? {
         let object = shared.client.namespaced::<ResourceClaim>(spec::namespace(pod)).get(name).await;
         let object = object.map_err(|e| Error::Fetch(name.to_owned(), e))?;
-        let mut claim = Claim::of(&object, pod)?;
-        let mut clients = Vec::new();
-        // Wait for the drivers before checkpointing the claim. A checkpointed claim must be unprepared by its
-        // driver, so a driver that never registers would block the pod's deletion.
-        for driver in claim.drivers.keys() {
-            clients.push((driver.clone(), drivers.wait_for(driver).await?));
+        claims.push(Claim::of(&object, pod)?);
+    }
+    if claims.is_empty() {
+        return Ok(());
+    }
+    prepare_claims(&shared.dra, spec::uid(pod), claims).await
+}
+
+/// Calls each driver once, with those of its claims that are not prepared yet.
+pub(super) async fn prepare_claims(
+    drivers: &Drivers,
+    uid: &str,
+    mut claims: Vec<Claim>,
+) -> Result<(), Error> {
+    // All pods lock their claims in the same order, which prevents deadlocks.
+    claims.sort_by(|a, b| a.uid.cmp(&b.uid));
+    claims.dedup_by(|a, b| a.uid == b.uid);
+    let names: BTreeSet<String> = claims.iter().flat_map(|claim| claim.drivers.keys().cloned()).collect();
+    let (mut clients, mut turns) = (Vec::new(), Vec::new());
+    // Wait for the drivers before checkpointing the claims. A checkpointed claim must be unprepared by its
+    // driver, so a driver that never registers would block the pod's deletion.
+    for name in names {
+        let client = drivers.wait_for(&name).await?;
+        clients.push((name, client));
+    }
+    for claim in &mut claims {
+        turns.push(drivers.calling.lock(claim.uid.clone()).await);
+        refuse_replaced(drivers, uid, claim)?;
+        if let Some(prepared) = drivers.prepared.lock().get(&claim.uid) {
+            claim.clone_from(prepared);
         }
-        let _turn = drivers.calling.lock(claim.uid.clone()).await;
-        checkpoint_claim(drivers, uid, &claim)?;
-        for (driver, mut client) in clients {
-            let call = client
-                .node_prepare_resources(v1::NodePrepareResourcesRequest { claims: claim_messages(&claim) });
-            let response =
-                call_plugin("NodePrepareResources", DRA_TIMEOUT, call).await?.claims.remove(&claim.uid);
-            let response = response.ok_or_else(|| Error::Skipped("NodePrepareResources", name.to_owned()))?;
-            if !response.error.is_empty() {
-                return Err(Error::Refused("NodePrepareResources", name.to_owned(), response.error));
-            }
-            claim.drivers.insert(driver, Some(response.devices.into_iter().map(device).collect()));
+    }
+    checkpoint_claims(drivers, uid, &claims)?;
+    for (driver, client) in clients {
+        prepare_at(&client, &driver, &mut claims).await?;
+    }
+    checkpoint_claims(drivers, uid, &claims)?;
+    drivers.prepared.lock().extend(claims.into_iter().map(|claim| (claim.uid.clone(), claim)));
+    drop(turns);
+    Ok(())
+}
+
+/// Fails while a force-deleted pod may still use the devices of an earlier claim with the same name.
+fn refuse_replaced(drivers: &Drivers, uid: &str, claim: &Claim) -> Result<(), Error> {
+    drivers.claims.with_all(|pods| {
+        let mut others = pods.iter().filter(|(other, _)| *other != uid).flat_map(|(_, claims)| claims);
+        match others
+            .find(|old| old.namespace == claim.namespace && old.name == claim.name && old.uid != claim.uid)
+        {
+            Some(old) => Err(Error::Replaced(old.name.clone(), old.uid.clone())),
+            None => Ok(()),
         }
-        checkpoint_claim(drivers, uid, &claim)?;
+    })
+}
+
+async fn prepare_at(client: &Client, driver: &str, claims: &mut [Claim]) -> Result<(), Error> {
+    const METHOD: &str = "NodePrepareResources";
+    let batch: Vec<&mut Claim> =
+        claims.iter_mut().filter(|claim| matches!(claim.drivers.get(driver), Some(None))).collect();
+    if batch.is_empty() {
+        return Ok(());
+    }
+    let request =
+        v1::NodePrepareResourcesRequest { claims: batch.iter().map(|claim| message(claim)).collect() };
+    let mut responses: v1::NodePrepareResourcesResponse = client.call(METHOD, request).await?;
+    for claim in batch {
+        let response = responses.claims.remove(&claim.uid);
+        let response = response.ok_or_else(|| Error::Skipped(METHOD, claim.name.clone()))?;
+        if !response.error.is_empty() {
+            return Err(Error::Refused(METHOD, claim.name.clone(), response.error));
+        }
+        claim.drivers.insert(driver.to_owned(), Some(response.devices.into_iter().map(device).collect()));
     }
     Ok(())
 }
@@ -50,6 +104,7 @@ pub async fn unprepare(drivers: &Drivers, uid: &str) -> Result<(), Error> {
                 .any(|(other, claims)| other != uid && claims.iter().any(|theirs| theirs.uid == claim.uid))
         });
         if !is_shared {
+            drivers.prepared.lock().remove(&claim.uid);
             for driver in claim.drivers.keys() {
                 unprepare_at(drivers, driver, &claim).await?;
             }
@@ -61,26 +116,27 @@ pub async fn unprepare(drivers: &Drivers, uid: &str) -> Result<(), Error> {
 }
 
 async fn unprepare_at(drivers: &Drivers, driver: &str, claim: &Claim) -> Result<(), Error> {
-    let mut client = drivers.wait_for(driver).await?;
-    let call =
-        client.node_unprepare_resources(v1::NodeUnprepareResourcesRequest { claims: claim_messages(claim) });
+    let client = drivers.wait_for(driver).await?;
+    let request = v1::NodeUnprepareResourcesRequest { claims: vec![message(claim)] };
+    let mut responses: v1::NodeUnprepareResourcesResponse =
+        client.call("NodeUnprepareResources", request).await?;
     let name = claim.name.clone();
-    match call_plugin("NodeUnprepareResources", DRA_TIMEOUT, call).await?.claims.remove(&claim.uid) {
+    match responses.claims.remove(&claim.uid) {
         Some(response) if response.error.is_empty() => Ok(()),
         Some(response) => Err(Error::Refused("NodeUnprepareResources", name, response.error)),
         None => Err(Error::Skipped("NodeUnprepareResources", name)),
     }
 }
 
-fn checkpoint_claim(drivers: &Drivers, uid: &str, claim: &Claim) -> Result<(), checkpoint::Error> {
-    drivers.claims.update(uid, |claims| {
-        claims.retain(|known| known.uid != claim.uid);
-        claims.push(claim.clone());
+fn checkpoint_claims(drivers: &Drivers, uid: &str, claims: &[Claim]) -> Result<(), checkpoint::Error> {
+    drivers.claims.update(uid, |all| {
+        all.retain(|known| claims.iter().all(|claim| claim.uid != known.uid));
+        all.extend_from_slice(claims);
     })
 }
 
-fn claim_messages(claim: &Claim) -> Vec<v1::Claim> {
-    vec![v1::Claim { namespace: claim.namespace.clone(), uid: claim.uid.clone(), name: claim.name.clone() }]
+fn message(claim: &Claim) -> v1::Claim {
+    v1::Claim { namespace: claim.namespace.clone(), uid: claim.uid.clone(), name: claim.name.clone() }
 }
 
 fn device(prepared: v1::Device) -> Device {

@@ -8,6 +8,7 @@ mod lifecycle;
 mod plan;
 mod probes;
 mod resize;
+mod resource_slices;
 mod restart;
 mod rules;
 mod start;

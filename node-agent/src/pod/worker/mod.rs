@@ -65,6 +65,7 @@ struct Signals {
     order: Order,
     freed: watch::Receiver<()>,
     devices: device::Changes,
+    dra_drivers: watch::Receiver<Vec<crate::dra::Registered>>,
     sources_changed: Arc<Notify>,
     /// The last clock reading, used to detect backward jumps.
     clock_read_at: Timestamp,
@@ -118,6 +119,7 @@ impl Worker {
                 order: Order::default(),
                 freed: shared.allocations.freed(),
                 devices: shared.devices.changes(),
+                dra_drivers: shared.dra.changes(),
                 sources_changed: Arc::default(),
                 clock_read_at: shared.clock.now(),
             },
@@ -355,7 +357,8 @@ impl Worker {
             self.shared.release(&self.uid);
         }
         for row in status.init_container_statuses.iter_mut().chain(&mut status.container_statuses).flatten() {
-            let health = self.shared.devices.health(&self.uid, &row.name);
+            let mut health = self.shared.devices.health(&self.uid, &row.name);
+            health.extend(self.shared.dra.health(&self.pod, &row.name));
             row.allocated_resources_status = (!health.is_empty()).then_some(health);
         }
         self.shared.reporter.report(&self.pod, &status);
@@ -381,6 +384,7 @@ impl Worker {
             // `changed` cannot fail, because the sender is shared by all workers and outlives them.
             _ = self.signals.freed.changed(), if self.memory.resize.pending.is_some() => {}
             () = self.signals.devices.next(), if self.shared.devices.holds(&self.uid) => {}
+            _ = self.signals.dra_drivers.changed(), if self.shared.dra.holds(&self.uid) => {}
             () = self.signals.sources_changed.notified() => {
                 self.memory.due.set(Key::Volumes, Some(self.shared.clock.now()));
             }
