@@ -6,13 +6,6 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 use super::set::{self, CpuSet};
 
-/// Files that list the CPUs available to pods, in order of preference: cgroup v2, cgroup v1, all online CPUs.
-const USABLE: [&str; 3] = [
-    "/sys/fs/cgroup/cpuset.cpus.effective",
-    "/sys/fs/cgroup/cpuset/cpuset.effective_cpus",
-    "/sys/devices/system/cpu/online",
-];
-
 /// A machine's logical CPUs, grouped by NUMA node and then by core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topology(pub Vec<Vec<CpuSet>>);
@@ -20,8 +13,7 @@ pub struct Topology(pub Vec<Vec<CpuSet>>);
 impl Topology {
     /// Reads the topology from sysfs. Falls back to one core per CPU and a single NUMA node.
     pub fn read() -> Self {
-        let list = |path: &Path| set::parse(&fs::read_to_string(path).ok()?).filter(|cpus| !cpus.is_empty());
-        let usable = USABLE.into_iter().find_map(|path| list(Path::new(path))).unwrap_or_default();
+        let usable = usable(Path::new("/sys"));
         let mut nodes: BTreeMap<Option<String>, Vec<CpuSet>> = BTreeMap::new();
         for cpu in &usable {
             let dir = Path::new("/sys/devices/system/cpu").join(format!("cpu{cpu}"));
@@ -60,6 +52,31 @@ impl Topology {
         }
         Some(taken)
     }
+}
+
+/// Returns the number of CPUs of the node, given where sysfs is mounted. The agent's own affinity and quota
+/// do not apply to pods, but the quota of a container that runs the whole node does.
+pub fn count(sys: &Path) -> u64 {
+    let read = |file: &str| fs::read_to_string(sys.join("fs/cgroup").join(file)).unwrap_or_default();
+    let text = ["cpu.max", "cpu/cpu.cfs_quota_us", "cpu/cpu.cfs_period_us"].map(read).join(" ");
+    let mut numbers = text.split_whitespace().map(|word| word.parse::<u64>().ok());
+    let quota = numbers.next().flatten().zip(numbers.next().flatten());
+    let cap = quota.and_then(|(quota, period)| quota.checked_div(period)).unwrap_or(u64::MAX);
+    (usable(sys).len() as u64).min(cap).max(1)
+}
+
+/// Returns the CPUs available to pods: those of the root cgroup on v2 or v1, or else all online CPUs.
+fn usable(sys: &Path) -> CpuSet {
+    let files = [
+        "fs/cgroup/cpuset.cpus.effective",
+        "fs/cgroup/cpuset/cpuset.effective_cpus",
+        "devices/system/cpu/online",
+    ];
+    files.into_iter().find_map(|file| list(&sys.join(file))).unwrap_or_default()
+}
+
+fn list(path: &Path) -> Option<CpuSet> {
+    set::parse(&fs::read_to_string(path).ok()?).filter(|cpus| !cpus.is_empty())
 }
 
 /// Selects up to `count` CPUs from one NUMA node.
@@ -106,5 +123,19 @@ mod tests {
         let machine = Topology::read();
         assert!(!machine.cpus().is_empty());
         assert_eq!(machine.0.iter().flatten().map(CpuSet::len).sum::<usize>(), machine.cpus().len());
+    }
+
+    #[test]
+    fn the_capacity_is_that_of_the_root_cgroup() {
+        let sys = tempfile::tempdir().unwrap();
+        let cgroup = sys.path().join("fs/cgroup");
+        fs::create_dir_all(&cgroup).unwrap();
+        fs::write(cgroup.join("cpuset.cpus.effective"), "0-63\n").unwrap();
+        for (quota, expected) in
+            [("", 64), ("max 100000\n", 64), ("250000 100000\n", 2), ("50000 100000\n", 1)]
+        {
+            fs::write(cgroup.join("cpu.max"), quota).unwrap();
+            assert_eq!(count(sys.path()), expected, "{quota}");
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 /// The machine's capacity and system information, as reported in Node status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
-    /// Number of CPUs available to the agent.
+    /// Number of CPUs available to pods.
     pub cpus: u64,
     /// Total memory in bytes, capped by the enclosing cgroup's limit.
     pub memory_bytes: u64,
@@ -56,7 +56,7 @@ impl Facts {
     /// Reads the machine's information. Unreadable values are empty or zero, so that the node can still run.
     pub fn read(root_dir: &Path) -> Self {
         Self {
-            cpus: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
+            cpus: crate::cpu::topology::count(Path::new("/sys")),
             memory_bytes: memory_total(),
             huge_pages: huge_pages(),
             swap_bytes: meminfo(&line("/proc/meminfo"), "SwapTotal"),

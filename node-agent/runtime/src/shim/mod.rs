@@ -190,6 +190,12 @@ fn detach_from_parent(config: &Config, cgroups: &Layout) -> Result<()> {
         }
         tracing::warn!(error = error.chain(), "cannot leave the runtime's cgroup in every hierarchy");
     }
+    // Containers must not inherit the agent's CPU affinity. The kernel limits this mask to the cpuset.
+    let mut cpus = rustix::thread::CpuSet::new();
+    (0..rustix::thread::CpuSet::MAX_CPU).for_each(|cpu| cpus.set(cpu));
+    if let Err(error) = rustix::thread::sched_setaffinity(None, &cpus) {
+        tracing::warn!(%error, "cannot reset the CPU affinity");
+    }
     let limits = LinuxContainerResources {
         memory_limit_in_bytes: SHIM_MEMORY_BYTES_MAX,
         unified: [(PROCESSES_MAX.into(), SHIM_PROCESSES_MAX.to_string())].into(),
