@@ -303,11 +303,16 @@ impl Options {
         system.unwrap_or(system_default).saturating_add(kube.unwrap_or(0))
     }
 
+    /// Returns the CPU that `systemReserved` and `kubeReserved` reserve, in millicores.
+    pub(crate) fn reserved_cpu_millis(&self) -> u64 {
+        self.reserved("cpu", limits::SYSTEM_CPU_MILLIS, |cpu| cpu.millis().unsigned_abs())
+    }
+
     /// Returns the CPU allocatable to pods, in millicores. As in the kubelet, `reservedSystemCPUs` overrides
     /// the reserved quantities.
     pub fn pods_cpu_millis(&self, facts: &Facts) -> u64 {
         let reserved = match cpu::set::parse(&self.reserved_system_cpus).map_or(0, |cpus| cpus.len() as u64) {
-            0 => self.reserved("cpu", limits::SYSTEM_CPU_MILLIS, |cpu| cpu.millis().unsigned_abs()),
+            0 => self.reserved_cpu_millis(),
             cpus => cpus * 1_000,
         };
         facts.cpus.saturating_mul(1_000).saturating_sub(reserved)

@@ -72,7 +72,7 @@ impl Cpus {
     /// Validates the CPU options and loads existing assignments from checkpoints.
     pub fn load(options: &Options, topology: Topology) -> Result<Self, Error> {
         let text = &options.reserved_system_cpus;
-        let reserved = set::parse(text)
+        let mut reserved = set::parse(text)
             .ok_or_else(|| Error::Options(format!("{text:?} is not a CPU list such as 0-3,8")))?;
         let all = topology.cpus();
         if !reserved.is_subset(&all) {
@@ -82,9 +82,11 @@ impl Cpus {
             )));
         }
         if options.cpu_manager_policy == Policy::Static && reserved.is_empty() {
-            return Err(Error::Options(
-                "cpuManagerPolicy static needs reservedSystemCPUs, so that some CPUs stay shared".into(),
-            ));
+            let count = usize::try_from(options.reserved_cpu_millis().div_ceil(1_000)).unwrap_or(usize::MAX);
+            let why = "cpuManagerPolicy static needs reservedSystemCPUs, or a CPU reservation that is above zero \
+                       and fits the machine, so that some CPUs stay shared";
+            let taken = topology.take(&all, count).filter(|cpus| !cpus.is_empty());
+            reserved = taken.ok_or_else(|| Error::Options(why.into()))?;
         }
         let assigned = Checkpoints::load(options.pods_dir(), "cpus.json");
         Ok(Self { policy: options.cpu_manager_policy, topology, reserved, assigned, changed: Notify::new() })
@@ -226,7 +228,11 @@ mod tests {
     #[test]
     fn the_static_policy_needs_reserved_cpus_and_keeps_exclusive_ones_as_they_are() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(load(&dir, Policy::Static, "").unwrap_err().to_string().contains("needs reservedSystemCPUs"));
+        assert_eq!(set::format(&load(&dir, Policy::Static, "").unwrap().allocatable()), "1-5");
+        let system_reserved = [("cpu".to_owned(), "0".to_owned())].into();
+        let options = Options { cpu_manager_policy: Policy::Static, system_reserved, ..Options::default() };
+        let unreserved = Cpus::load(&options, Topology(vec![vec![[0].into()]]));
+        assert!(unreserved.unwrap_err().to_string().contains("needs reservedSystemCPUs"));
         assert!(load(&dir, Policy::None, "5-6").unwrap_err().to_string().contains("not among the CPUs"));
         let allows = |policy, from, to| {
             let [from, to] = [from, to].map(|cpu| pod(&[], &[container("a", cpu)]));
