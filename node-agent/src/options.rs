@@ -97,10 +97,10 @@ pub struct Options {
     /// exclusively.
     #[serde(rename = "reservedSystemCPUs")]
     pub reserved_system_cpus: String,
-    /// `cpu` and `memory` reserved for the system, like the kubelet's `systemReserved`. See
+    /// Resources reserved for the system, like the kubelet's `systemReserved`. See
     /// [`limits::SYSTEM_MEMORY_BYTES`] for the defaults.
     pub system_reserved: BTreeMap<String, String>,
-    /// `cpu` and `memory` reserved for the agent and the runtime, like the kubelet's `kubeReserved`. Added to
+    /// Resources reserved for the agent and the runtime, like the kubelet's `kubeReserved`. Added to
     /// `system_reserved`.
     pub kube_reserved: BTreeMap<String, String>,
     /// Maximum processes and threads per pod, like the kubelet's `podPidsLimit`. 0 or less means unlimited.
@@ -279,9 +279,11 @@ impl Options {
             [("systemReserved", &self.system_reserved), ("kubeReserved", &self.kube_reserved)]
         {
             for (name, text) in reserved {
-                if !["cpu", "memory"].contains(&name.as_str()) || amount(text).is_none() {
+                if !["cpu", "memory", "ephemeral-storage", "pid"].contains(&name.as_str())
+                    || amount(text).is_none()
+                {
                     return Err(Error::Options(format!(
-                        "{key}: {name} must be cpu or memory, with a valid quantity"
+                        "{key}: {name} must be cpu, memory, ephemeral-storage or pid, with a valid quantity"
                     )));
                 }
             }
@@ -340,9 +342,18 @@ impl Options {
             .saturating_sub(self.hard_threshold(eviction::Signal::Memory, facts.memory_bytes))
     }
 
-    /// The ephemeral storage that pods may request, in bytes, without the hard eviction threshold.
+    /// The ephemeral storage that pods may request, in bytes, without the reservations and the hard eviction
+    /// threshold.
     pub fn allocatable_disk_bytes(&self, facts: &Facts) -> u64 {
-        facts.disk_bytes.saturating_sub(self.hard_threshold(eviction::Signal::Disk, facts.disk_bytes))
+        let reserved = self.reserved("ephemeral-storage", 0, |bytes| bytes.units().unsigned_abs());
+        let threshold = self.hard_threshold(eviction::Signal::Disk, facts.disk_bytes);
+        facts.disk_bytes.saturating_sub(reserved).saturating_sub(threshold)
+    }
+
+    /// The limit on the processes and threads of all pods together. `None` if no PIDs are reserved, or all.
+    pub(crate) fn pods_pids(&self, facts: &Facts) -> Option<u64> {
+        let reserved = self.reserved("pid", 0, |count| count.units().unsigned_abs());
+        (1..facts.pids).contains(&reserved).then(|| facts.pids - reserved)
     }
 
     fn hard_threshold(&self, signal: eviction::Signal, capacity: u64) -> u64 {
@@ -426,6 +437,10 @@ mod tests {
     fn the_disk_threshold_is_not_allocatable() {
         let facts = Facts { disk_bytes: 1_000, ..Facts::default() };
         assert_eq!(Options::default().allocatable_disk_bytes(&facts), 900);
+        let kube_reserved = [("ephemeral-storage".to_owned(), "200".to_owned())].into();
+        let options = Options { node_name: "n".into(), kube_reserved, ..Options::default() };
+        options.validate().unwrap();
+        assert_eq!(options.allocatable_disk_bytes(&facts), 700);
     }
 
     #[test]

@@ -204,10 +204,10 @@ pub struct Options {
     /// CPUs that are reserved for the system, such as `0-1`.
     #[serde(rename = "reservedSystemCPUs")]
     pub reserved_system_cpus: String,
-    /// `cpu` and `memory` reserved for the system. Defaults to 100m and 256Mi. The memory default is capped
-    /// at a tenth of the node's memory.
+    /// `cpu`, `memory`, `ephemeral-storage` and `pid` reserved for the system. Defaults to 100m of CPU and 256Mi
+    /// of memory. The memory default is capped at a tenth of the node's memory.
     pub system_reserved: BTreeMap<String, String>,
-    /// `cpu` and `memory` reserved for the agent and the runtime, in addition to `systemReserved`.
+    /// Resources reserved for the agent and the runtime, in addition to `systemReserved`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub kube_reserved: BTreeMap<String, String>,
     /// Under cgroup v2, whether the OOM killer kills a single process instead of the whole container.

@@ -45,20 +45,18 @@ pub fn apply(shared: &Shared) {
     shared.measurements.observe(&measurements::CGROUPS, &["update"], started.elapsed());
 }
 
-fn plan(options: &Options, facts: &Facts, burstable_cpu_millis: i64) -> [(String, Limits); 3] {
-    let cpu_millis = i64::try_from(options.pods_cpu_millis(facts)).unwrap_or(i64::MAX);
+fn plan(options: &Options, facts: &Facts, burstable_cpu_millis: i64) -> Vec<(String, Limits)> {
+    let weighted = |millis| Limits { cpu_shares: resources::shares(millis), ..Limits::default() };
+    let all = weighted(i64::try_from(options.pods_cpu_millis(facts)).unwrap_or(i64::MAX));
     let memory_bytes = Some(options.pods_memory_bytes(facts)).filter(|bytes| *bytes > 0);
-    [
-        (Qos::Guaranteed, cpu_millis, memory_bytes),
-        (Qos::Burstable, burstable_cpu_millis, None),
-        (Qos::BestEffort, 0, None),
-    ]
-    .map(|(class, millis, memory_bytes)| {
-        (
-            resources::class_cgroup(&options.cgroup_root, class),
-            Limits { cpu_shares: resources::shares(millis), memory_bytes },
-        )
-    })
+    let classes = [
+        (Qos::Guaranteed, Limits { memory_bytes, pids: options.pods_pids(facts), ..all }),
+        (Qos::Burstable, weighted(burstable_cpu_millis)),
+        (Qos::BestEffort, weighted(0)),
+    ];
+    let groups =
+        classes.map(|(class, limits)| (resources::class_cgroup(&options.cgroup_root, class), limits));
+    groups.into()
 }
 
 #[cfg(test)]
@@ -71,11 +69,11 @@ mod tests {
         let facts = Facts { cpus: 2, memory_bytes: 4 << 30, ..Facts::default() };
         let planned = plan(&options, &facts, 500);
         assert_eq!(
-            planned.each_ref().map(|(group, limits)| (
+            Vec::from_iter(planned.iter().map(|(group, of)| (
                 group.as_str(),
-                limits.cpu_shares,
-                limits.memory_bytes
-            )),
+                of.cpu_shares,
+                of.memory_bytes
+            ))),
             [
                 ("/node/kubepods", 1945, Some(3840 << 20)),
                 ("/node/kubepods/burstable", 512, None),
@@ -84,5 +82,17 @@ mod tests {
         );
         let small = Facts { cpus: 1, memory_bytes: 500 << 20, ..Facts::default() };
         assert_eq!(plan(&options, &small, 0)[0].1.memory_bytes, Some(450 << 20));
+    }
+
+    #[test]
+    fn pods_cannot_use_the_reserved_pids() {
+        let facts = Facts { pids: 32_768, ..Facts::default() };
+        for (reserved, expected) in [("0", None), ("1000", Some(31_768)), ("40000", None)] {
+            let system_reserved = [("pid".to_owned(), reserved.to_owned())].into();
+            assert_eq!(
+                plan(&Options { system_reserved, ..Options::default() }, &facts, 0)[0].1.pids,
+                expected
+            );
+        }
     }
 }

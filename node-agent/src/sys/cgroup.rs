@@ -10,12 +10,14 @@ use std::{
 pub const MOUNT: &str = "/sys/fs/cgroup";
 
 /// The resource limits of a cgroup.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     /// CPU shares in cgroup v1 units (1024 per CPU).
     pub cpu_shares: i64,
     /// The memory limit. `None` leaves it unchanged.
     pub memory_bytes: Option<u64>,
+    /// The limit on processes and threads. `None` removes it.
+    pub pids: Option<u64>,
 }
 
 /// Returns a cgroup's directory for a controller, and whether the hierarchy is cgroup v2.
@@ -36,6 +38,8 @@ pub fn limit(mount: &Path, group: &str, limits: Limits) -> io::Result<()> {
     // Convert shares to weight as the kubelet does, and as the built-in runtime does for sibling pod cgroups.
     let weight = 1 + (limits.cpu_shares - 2) * 9_999 / 262_142;
     write("cpu", ("cpu.shares", limits.cpu_shares.to_string()), ("cpu.weight", weight.to_string()))?;
+    let pids = ("pids.max", limits.pids.map_or_else(|| "max".to_owned(), |count| count.to_string()));
+    write("pids", pids.clone(), pids)?;
     let Some(bytes) = limits.memory_bytes else { return Ok(()) };
     write("memory", ("memory.limit_in_bytes", bytes.to_string()), ("memory.max", bytes.to_string()))
 }
@@ -59,6 +63,7 @@ mod tests {
     fn both_versions_have_their_own_files() {
         let v1 = [
             ("cpu/a/cpu.shares", "", "1024"),
+            ("pids/a/pids.max", "", "9"),
             ("memory/a/memory.limit_in_bytes", "", "4096"),
             ("memory/a/memory.usage_in_bytes", "100", "100"),
             (
@@ -70,6 +75,7 @@ mod tests {
         let v2 = [
             ("cgroup.controllers", "", ""),
             ("a/cpu.weight", "", "39"),
+            ("a/pids.max", "", "9"),
             ("a/memory.max", "", "4096"),
             ("a/memory.current", "100", "100"),
             ("a/memory.stat", "anon 70\ninactive_file 30", "anon 70\ninactive_file 30"),
@@ -82,7 +88,12 @@ mod tests {
                 fs::write(path, before).unwrap();
             }
             for group in ["/a", "/missing"] {
-                limit(mount.path(), group, Limits { cpu_shares: 1024, memory_bytes: Some(4096) }).unwrap();
+                limit(
+                    mount.path(),
+                    group,
+                    Limits { cpu_shares: 1024, memory_bytes: Some(4096), pids: Some(9) },
+                )
+                .unwrap();
             }
             for (file, _, after) in files {
                 assert_eq!(fs::read_to_string(mount.path().join(file)).unwrap(), *after, "{file}");

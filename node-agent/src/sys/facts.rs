@@ -11,6 +11,8 @@ pub struct Facts {
     pub memory_bytes: u64,
     /// Preallocated huge page counts, by page size in bytes. Included in `memory_bytes`.
     pub huge_pages: BTreeMap<u64, u64>,
+    /// The maximum number of processes and threads.
+    pub pids: u64,
     /// Total swap, in bytes.
     pub swap_bytes: u64,
     /// Whether the machine uses the cgroup v2 unified hierarchy.
@@ -59,6 +61,7 @@ impl Facts {
             cpus: crate::cpu::topology::count(Path::new("/sys")),
             memory_bytes: memory_total(),
             huge_pages: huge_pages(),
+            pids: processes().1,
             swap_bytes: meminfo(&line("/proc/meminfo"), "SwapTotal"),
             cgroup_v2: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
             swap_controller: fs::read_dir("/sys/fs/cgroup").is_ok_and(|groups| {

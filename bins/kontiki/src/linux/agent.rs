@@ -62,10 +62,10 @@ pub struct Agent {
     /// Node taints, applied at first registration
     #[arg(long, value_name = "KEY=VALUE:EFFECT", value_delimiter = ',')]
     node_taint: Vec<String>,
-    /// CPU and memory reserved for the system [default: cpu=100m,memory=256Mi]
+    /// Resources reserved for the system [default: cpu=100m,memory=256Mi]
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',', value_parser = parse_pair)]
     system_reserved: Vec<(String, String)>,
-    /// CPU and memory reserved for Kontiki, in addition to --system-reserved
+    /// Resources reserved for Kontiki, in addition to --system-reserved
     #[arg(long, value_name = "RESOURCE=AMOUNT", value_delimiter = ',', value_parser = parse_pair)]
     kube_reserved: Vec<(String, String)>,
     /// Maximum number of processes and threads in one pod; -1 for no limit [default: 16384]
