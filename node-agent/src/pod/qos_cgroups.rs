@@ -56,7 +56,11 @@ fn plan(options: &Options, facts: &Facts, burstable_cpu_millis: i64) -> Vec<(Str
     ];
     let groups =
         classes.map(|(class, limits)| (resources::class_cgroup(&options.cgroup_root, class), limits));
-    groups.into()
+    // Only the top-level cgroup competes with system services. Nodes that share a machine, and so have no
+    // host root, must not each claim all of its CPUs.
+    let top = options.cgroup_root.split('/').find(|part| !part.is_empty());
+    let top = top.filter(|_| options.host_root.is_some()).map(|name| (format!("/{name}"), all));
+    groups.into_iter().chain(top).collect()
 }
 
 #[cfg(test)]
@@ -94,5 +98,13 @@ mod tests {
                 expected
             );
         }
+    }
+
+    #[test]
+    fn pods_compete_with_system_services_by_the_number_of_cpus() {
+        let options =
+            Options { cgroup_root: "/node/pods".into(), host_root: Some("/".into()), ..Options::default() };
+        let planned = plan(&options, &Facts { cpus: 16, memory_bytes: 4 << 30, ..Facts::default() }, 0);
+        assert_eq!(planned[3], ("/node".to_owned(), Limits { cpu_shares: 16_281, ..Limits::default() }));
     }
 }
