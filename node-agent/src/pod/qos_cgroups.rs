@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use client::events::EventType;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -24,7 +25,13 @@ use crate::{
 pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     let mut changes = shared.allocations.freed();
     let work = async {
-        apply(&shared);
+        if apply(&shared) {
+            shared.node_event(
+                EventType::Normal,
+                "NodeAllocatableEnforced",
+                "Updated Node Allocatable limit across pods",
+            );
+        }
         while changes.changed().await.is_ok() {
             apply(&shared);
         }
@@ -34,15 +41,20 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
 
 /// Applies the limits of the top-level pod cgroup and the QoS class cgroups. Must also be called after
 /// creating a sandbox, because the runtime removes these cgroups with their last pod and recreates them with
-/// defaults.
-pub fn apply(shared: &Shared) {
+/// defaults. Returns true on success.
+pub fn apply(shared: &Shared) -> bool {
+    let mut is_applied = true;
     let started = tokio::time::Instant::now();
     for (group, limits) in plan(&shared.options, &shared.facts, shared.allocations.burstable_cpu_millis()) {
         if let Err(error) = shared.kernel.limit_cgroup(&group, limits) {
             warn!(group, %error, "the limits of a cgroup could not be set");
+            let message = format!("Failed to update Node Allocatable Limits {group:?}: {error}");
+            shared.node_event(EventType::Warning, "FailedNodeAllocatableEnforcement", message);
+            is_applied = false;
         }
     }
     shared.measurements.observe(&measurements::CGROUPS, &["update"], started.elapsed());
+    is_applied
 }
 
 fn plan(options: &Options, facts: &Facts, burstable_cpu_millis: i64) -> Vec<(String, Limits)> {
