@@ -423,4 +423,19 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn the_service_applies_the_kubelets_kernel_settings() {
+        let unit = UNIT_TEXT.replace("\\\n", " ");
+        let command = unit.lines().find_map(|line| line.strip_prefix("ExecStartPre=-")).unwrap();
+        let root = tempfile::tempdir().unwrap();
+        for directory in ["vm", "kernel/keys"] {
+            fs::create_dir_all(root.path().join(directory)).unwrap();
+        }
+        let command = command.replace("/proc/sys", root.path().to_str().unwrap());
+        assert!(Command::new("sh").args(["-c", &command]).status().unwrap().success());
+        for (name, value) in [("vm/overcommit_memory", "1\n"), ("kernel/keys/root_maxbytes", "25000000\n")] {
+            assert_eq!(fs::read_to_string(root.path().join(name)).unwrap(), value);
+        }
+    }
 }
