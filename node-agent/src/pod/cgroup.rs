@@ -3,6 +3,7 @@
 
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod};
+use tracing::warn;
 
 use super::resources::{self, Qos};
 use crate::{
@@ -10,7 +11,7 @@ use crate::{
     options::SwapBehavior,
     shared::Shared,
     spec,
-    sys::Facts,
+    sys::{Facts, cgroup::Limits},
 };
 
 /// Disables the CPU quota. With exclusive CPUs, a quota would only cause needless throttling.
@@ -49,6 +50,30 @@ pub fn of_pod(shared: &Shared, pod: &Pod) -> LinuxContainerResources {
     }
     limits.hugepage_limits = huge_pages(&shared.facts, |name| Some(resources::pod_request(pod, name)));
     limits
+}
+
+/// Writes `limits` to the pod's cgroup. The built-in runtime also does, but containerd leaves it to the kubelet.
+pub fn limit_pod(shared: &Shared, pod: &Pod, limits: &LinuxContainerResources) {
+    let group = resources::cgroup_parent(&shared.options.cgroup_root, pod);
+    let limits = Limits {
+        cpu_shares: limits.cpu_shares,
+        cpu_quota_us: Some(limits.cpu_quota).filter(|quota| *quota != 0),
+        memory_bytes: u64::try_from(limits.memory_limit_in_bytes).ok().filter(|bytes| *bytes > 0),
+        pids: limits.unified.get("pids.max").and_then(|count| count.parse().ok()),
+    };
+    if let Err(error) = shared.kernel.limit_cgroup(&group, limits) {
+        warn!(group, %error, "the limits of a pod's cgroup could not be set");
+    }
+}
+
+/// Removes the cgroup that an external runtime leaves behind after a pod has stopped.
+pub fn remove_pod(shared: &Shared, uid: &str) {
+    for class in [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort] {
+        shared.kernel.remove_cgroup(&format!(
+            "{}/pod{uid}",
+            resources::class_cgroup(&shared.options.cgroup_root, class)
+        ));
+    }
 }
 
 /// Returns a limit for each huge page size on the node. Sizes that are not requested are limited to 0,

@@ -159,6 +159,7 @@ async fn create_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result
     let (own, overhead) = crate::resources::split_overhead(pod);
     (linux.resources, linux.overhead) = (Some(cgroup::of_pod(shared, &own)), overhead);
     shared.runtime.run_sandbox(config, &handler).await?;
+    cgroup::limit_pod(shared, pod, &cgroup::of_pod(shared, pod));
     qos_cgroups::apply(shared);
     Ok(())
 }
@@ -240,6 +241,7 @@ pub(super) async fn tear_down(shared: Arc<Shared>, pod: Arc<Pod>) -> Outcome {
 /// Tears down a pod's volumes and unprepares its ResourceClaims concurrently, so that a slow driver in one
 /// step does not delay the other.
 pub(super) async fn release_resources(shared: &Arc<Shared>, uid: &str) -> Result<(), TearDownError> {
+    cgroup::remove_pod(shared, uid);
     let claims = Box::pin(dra::prepare::unprepare(&shared.dra, uid));
     let (volumes, claims) = tokio::join!(shared.host.tear_down_volumes(shared, uid), claims);
     volumes?;

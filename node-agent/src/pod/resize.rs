@@ -177,9 +177,9 @@ impl Resize {
     }
 
     async fn limit_pod(&self, limits: LinuxContainerResources) -> cri::Result<()> {
+        cgroup::limit_pod(&self.shared, &self.pod, &limits);
         match self.shared.runtime.update_sandbox(&self.sandbox_id, limits).await {
-            // A runtime that does not implement this call enforces no pod-level limits, so none can conflict
-            // with the containers' limits.
+            // The call is optional for runtimes.
             Err(e) if e.kind == cri::Kind::Unimplemented => Ok(()),
             outcome => outcome,
         }

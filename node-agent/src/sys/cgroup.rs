@@ -1,5 +1,5 @@
-//! Sets limits on the pods' parent cgroups. The runtime creates and removes them, but CRI cannot set their
-//! limits.
+//! Sets limits on the cgroups of pods and on their parents. The runtime creates these cgroups. CRI cannot limit
+//! the parents, and an external runtime neither limits nor removes a pod's cgroup.
 
 use std::{
     fs, io,
@@ -14,6 +14,8 @@ pub const MOUNT: &str = "/sys/fs/cgroup";
 pub struct Limits {
     /// CPU shares in cgroup v1 units (1024 per CPU).
     pub cpu_shares: i64,
+    /// The CPU time per 100 ms, in microseconds. Negative means unlimited, and `None` leaves it unchanged.
+    pub cpu_quota_us: Option<i64>,
     /// The memory limit. `None` leaves it unchanged.
     pub memory_bytes: Option<u64>,
     /// The limit on processes and threads. `None` removes it.
@@ -33,15 +35,38 @@ pub fn limit(mount: &Path, group: &str, limits: Limits) -> io::Result<()> {
         let (directory, is_v2) = directory(mount, controller, group);
         let (file, value) = if is_v2 { v2 } else { v1 };
         let path = directory.join(file);
-        if path.exists() { fs::write(path, value) } else { Ok(()) }
+        // The runtime may remove the cgroup at any time.
+        if path.exists()
+            && let Err(error) = fs::write(&path, value)
+            && path.exists()
+        {
+            return Err(error);
+        }
+        Ok(())
     };
     // Convert shares to weight as the kubelet does, and as the built-in runtime does for sibling pod cgroups.
     let weight = 1 + (limits.cpu_shares - 2) * 9_999 / 262_142;
     write("cpu", ("cpu.shares", limits.cpu_shares.to_string()), ("cpu.weight", weight.to_string()))?;
+    if let Some(quota) = limits.cpu_quota_us {
+        let max = if quota < 0 { "max".to_owned() } else { quota.to_string() };
+        write("cpu", ("cpu.cfs_quota_us", quota.to_string()), ("cpu.max", max))?;
+    }
     let pids = ("pids.max", limits.pids.map_or_else(|| "max".to_owned(), |count| count.to_string()));
     write("pids", pids.clone(), pids)?;
     let Some(bytes) = limits.memory_bytes else { return Ok(()) };
     write("memory", ("memory.limit_in_bytes", bytes.to_string()), ("memory.max", bytes.to_string()))
+}
+
+/// Removes a cgroup from all hierarchies, unless it has processes or children.
+pub fn remove(mount: &Path, group: &str) {
+    let (unified, is_v2) = directory(mount, "", group);
+    if is_v2 {
+        let _ = fs::remove_dir(unified);
+        return;
+    }
+    for tree in fs::read_dir(mount).into_iter().flatten().flatten() {
+        let _ = fs::remove_dir(tree.path().join(group.trim_start_matches('/')));
+    }
 }
 
 /// Returns a cgroup's memory usage in bytes, excluding page cache.
@@ -64,6 +89,7 @@ mod tests {
         let v1 = [
             ("cpu/a/cpu.shares", "", "1024"),
             ("pids/a/pids.max", "", "9"),
+            ("cpu/a/cpu.cfs_quota_us", "", "-1"),
             ("memory/a/memory.limit_in_bytes", "", "4096"),
             ("memory/a/memory.usage_in_bytes", "100", "100"),
             (
@@ -76,6 +102,7 @@ mod tests {
             ("cgroup.controllers", "", ""),
             ("a/cpu.weight", "", "39"),
             ("a/pids.max", "", "9"),
+            ("a/cpu.max", "", "max"),
             ("a/memory.max", "", "4096"),
             ("a/memory.current", "100", "100"),
             ("a/memory.stat", "anon 70\ninactive_file 30", "anon 70\ninactive_file 30"),
@@ -91,7 +118,12 @@ mod tests {
                 limit(
                     mount.path(),
                     group,
-                    Limits { cpu_shares: 1024, memory_bytes: Some(4096), pids: Some(9) },
+                    Limits {
+                        cpu_shares: 1024,
+                        cpu_quota_us: Some(-1),
+                        memory_bytes: Some(4096),
+                        pids: Some(9),
+                    },
                 )
                 .unwrap();
             }
@@ -99,6 +131,10 @@ mod tests {
                 assert_eq!(fs::read_to_string(mount.path().join(file)).unwrap(), *after, "{file}");
             }
             assert_eq!(unreclaimable_bytes(mount.path(), "/a"), Some(70));
+            let (empty, _) = directory(mount.path(), "memory", "/a/pod");
+            fs::create_dir(&empty).unwrap();
+            remove(mount.path(), "/a/pod");
+            assert!(!empty.exists());
         }
     }
 }

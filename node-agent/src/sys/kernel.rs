@@ -52,6 +52,8 @@ pub trait Kernel: Send + Sync + 'static {
     fn mounts_below(&self, path: &Path) -> io::Result<Vec<PathBuf>>;
     /// Sets the limits of a cgroup, if it exists.
     fn limit_cgroup(&self, group: &str, limits: cgroup::Limits) -> io::Result<()>;
+    /// Removes a cgroup, if it exists and is empty.
+    fn remove_cgroup(&self, group: &str);
 }
 
 /// A [`Kernel`] that records operations instead of performing them.
@@ -123,5 +125,9 @@ impl Kernel for Fake {
     fn limit_cgroup(&self, group: &str, limits: cgroup::Limits) -> io::Result<()> {
         self.cgroups.lock().insert(group.to_owned(), limits);
         Ok(())
+    }
+
+    fn remove_cgroup(&self, group: &str) {
+        self.cgroups.lock().remove(group);
     }
 }

@@ -137,6 +137,12 @@ async fn the_cgroups_around_a_container_are_set_before_it_runs() {
     assert_eq!(shares, [512, 2]);
     let limits = node.runtime.config("web").unwrap().linux.unwrap().resources.unwrap();
     assert_eq!(limits.unified["memory.oom.group"], "1");
+    let group = crate::resources::cgroup_parent("", &node.pod().await.unwrap());
+    let of_pod = || node.kernel.cgroups.lock().get(&group).copied();
+    assert_eq!(of_pod().map(|limits| (limits.cpu_shares, limits.pids)), Some((512, Some(16_384))));
+    node.client.namespaced::<Pod>("default").delete("p").await.unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(120)).await;
+    assert_eq!(of_pod(), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -115,6 +115,10 @@ impl Kernel for Linux {
     fn limit_cgroup(&self, group: &str, limits: cgroup::Limits) -> io::Result<()> {
         cgroup::limit(Path::new(cgroup::MOUNT), group, limits)
     }
+
+    fn remove_cgroup(&self, group: &str) {
+        cgroup::remove(Path::new(cgroup::MOUNT), group);
+    }
 }
 
 /// Runs a system call that may hang on an unreachable file server. After the timeout, returns `None` and leaves
