@@ -211,9 +211,11 @@ impl Shim {
         let created = self
             .create_mounted(params)
             .map_err(|error| mount_error::explain(error, &self.config.log, log_offset));
+        // A failure may have moved the shim in some hierarchies, so it returns in either case.
+        let returned = self.cgroups.join_named(&self.config.cgroup, std::process::id());
         match inherited {
-            Ok(()) => self.cgroups.join_named(&self.config.cgroup, std::process::id())?,
-            Err(error) => tracing::warn!(error = error.chain(), "cannot use the name=systemd hierarchy"),
+            Ok(()) => returned?,
+            Err(error) => tracing::warn!(error = error.chain(), "cannot use every cgroup v1 hierarchy"),
         }
         if created.is_err() {
             mounts::unmount_below(&bundle)?;

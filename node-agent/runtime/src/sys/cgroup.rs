@@ -160,13 +160,17 @@ impl Layout {
         if joined { Ok(()) } else { Err(Error::State(format!("there is no cgroup {group:?}"))) }
     }
 
-    /// On v1, moves a process into a cgroup of the `name=systemd` hierarchy, which libcontainer ignores.
+    /// On v1, moves a process into a cgroup of each hierarchy that libcontainer ignores.
     pub fn join_named(&self, group: &str, pid: u32) -> Result<()> {
-        let directory = self.directory("name=systemd", group).filter(|_| !self.is_unified());
-        let Some(directory) = directory else { return Ok(()) };
-        fs::create_dir_all(&directory).map_err(Error::file("creating cgroup", &directory))?;
-        let file = directory.join("cgroup.procs");
-        fs::write(&file, pid.to_string()).map_err(Error::file("moving a process into", file))
+        for name in ["name=systemd", "rdma", "misc"] {
+            let Some(directory) = self.directory(name, group).filter(|_| !self.is_unified()) else {
+                continue;
+            };
+            fs::create_dir_all(&directory).map_err(Error::file("creating cgroup", &directory))?;
+            let file = directory.join("cgroup.procs");
+            fs::write(&file, pid.to_string()).map_err(Error::file("moving a process into", file))?;
+        }
+        Ok(())
     }
 
     /// Moves a process into a container's cgroup. `init` is a pidfd for the container's first process.
@@ -623,8 +627,10 @@ mod tests {
         let members = || fs::read_to_string(root.path().join("pod/c/cgroup.procs")).ok();
         Layout::Unified(root.path().into()).join_named("/pod/c", 7).unwrap();
         assert_eq!(members(), None);
-        let named = Layout::PerController([("name=systemd".to_string(), root.path().to_path_buf())].into());
-        named.join_named("/pod/c", 7).unwrap();
-        assert_eq!(members().as_deref(), Some("7"));
+        for (name, pid) in [("name=systemd", 7), ("rdma", 8), ("misc", 9)] {
+            let named = Layout::PerController([(name.to_string(), root.path().to_path_buf())].into());
+            named.join_named("/pod/c", pid).unwrap();
+            assert_eq!(members(), Some(pid.to_string()));
+        }
     }
 }
