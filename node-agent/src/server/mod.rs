@@ -14,6 +14,7 @@
 
 mod bearer;
 mod cadvisor;
+mod configz;
 mod in_process;
 pub mod logs;
 mod lookup;

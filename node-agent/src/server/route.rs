@@ -114,7 +114,7 @@ impl Routes {
                 None => text(StatusCode::OK, "ok"),
             }),
             ["pods"] if get => Ok(self.list_pods()),
-            ["configz"] if get => Ok(self.configz()),
+            ["configz"] if get => Ok(json_response(&super::configz::of(&self.shared.options))),
             ["metrics"] if get => Ok(text(StatusCode::OK, metrics::of_agent(&self.shared, &self.pods).await)),
             ["metrics", "cadvisor"] if get => {
                 Ok(text(StatusCode::OK, cadvisor::of_containers(&self.shared).await))
@@ -165,31 +165,6 @@ impl Routes {
         let pods: Vec<Arc<Pod>> = self.pods.list();
         let items: Vec<&Pod> = pods.iter().map(AsRef::as_ref).collect();
         json_response(&json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
-    }
-
-    fn configz(&self) -> Response<Body> {
-        let options = &self.shared.options;
-        let log_size = options.log_rotation.bytes_max.and_then(|bytes| i64::try_from(bytes).ok());
-        let log_size = api::quantity::Quantity::from_bytes(log_size.unwrap_or(-1));
-        json_response(&json!({"kubeletconfig": {
-            "kind": "KubeletConfiguration",
-            "apiVersion": "kubelet.config.k8s.io/v1beta1",
-            "clusterDomain": options.cluster_domain,
-            "clusterDNS": options.cluster_dns,
-            "maxPods": options.pods_max,
-            "containerLogMaxSize": log_size.to_string(),
-            "containerLogMaxFiles": options.log_rotation.files_max,
-            "imageGCHighThresholdPercent": options.image_gc.high_percent,
-            "imageGCLowThresholdPercent": options.image_gc.low_percent,
-            "imageMinimumGCAge": go_duration::format(options.image_gc.age_min.unwrap_or(limits::IMAGE_AGE_MIN)),
-            "imageMaximumGCAge": go_duration::format(options.image_gc.age_max.unwrap_or_default()),
-            "serializeImagePulls": options.image_pulls.parallel_max == Some(1),
-            "maxParallelImagePulls": options.image_pulls.parallel_max.filter(|max| *max != u32::MAX),
-            "registryPullQPS": options.image_pulls.per_second,
-            "registryBurst": options.image_pulls.burst,
-            "imagePullCredentialsVerificationPolicy": options.image_pulls.verification,
-            "containerRuntimeEndpoint": options.runtime_endpoint,
-        }}))
     }
 
     async fn logs(
