@@ -262,6 +262,9 @@ pub const LAYER_HEADER_BYTES_MAX: usize = 4 << 20;
 /// directories keep the time of unpacking.
 pub const LAYER_DIRECTORY_PATH_BYTES_MAX: usize = 32 << 20;
 
+/// Maximum chain of symlinks whose missing targets are created for an entry. Linux follows 40.
+pub const LAYER_DANGLING_LINKS_MAX: usize = 40;
+
 /// Maximum directory depth in a layer.
 pub const LAYER_DEPTH_MAX: usize = 256;
 

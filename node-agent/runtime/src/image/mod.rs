@@ -6,6 +6,7 @@
 //! | [`config`] | image metadata: manifest, index, configuration |
 //! | [`store`] | on-disk storage: documents by digest, unpacked layers by chain ID, names |
 //! | [`unpack`] | extracting a layer into an overlayfs directory, including whiteouts |
+//! | `headers` | the metadata of an entry in a layer archive |
 //! | [`implicit_directories`] | the owner and mode of directories that a layer does not list |
 //! | [`archive`] | importing OCI archives and `docker save` files |
 //! | [`imports`] | the order of imports and removals, and the image directories |
@@ -20,6 +21,7 @@ pub mod admin;
 pub mod archive;
 pub mod build;
 pub mod config;
+mod headers;
 pub mod implicit_directories;
 pub mod imports;
 pub mod progress;

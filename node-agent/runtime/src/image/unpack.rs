@@ -22,6 +22,7 @@ use rustix::time::{ClockId, clock_gettime};
 use sha2::{Digest, Sha256};
 use tar::{Archive, Entry, EntryType};
 
+use super::headers::{BLOCK_BYTES, Metadata};
 use super::implicit_directories::ImplicitDirectories;
 use crate::error::{Error, Result};
 use crate::limits;
@@ -58,19 +59,23 @@ fn unpack_within(archive: impl Read, directory: &Path, cpu_time: Duration) -> Re
     let root = rustix::fs::open(directory, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
         .map_err(|error| failed(error.into()))?;
     let layer = Layer { root, budget: &budget, implicit: RefCell::default() };
-    let mut archive = Archive::new(&mut reader);
+    // Some tools omit the padding after the last file, and the end-of-archive blocks.
+    let mut archive = Archive::new((&mut reader).chain(&ZEROS[..2 * BLOCK_BYTES]));
     let mut directories = Vec::new();
     let mut entries = archive.entries().map_err(failed)?;
-    while let Some(entry) = budget.read_headers(|| entries.next()) {
+    while let (Some(entry), headers) = budget.read_headers(|| entries.next()) {
         let mut entry = entry.map_err(failed)?;
         layer
-            .add(&mut entry, &mut directories)
+            .add(&mut entry, &headers, &mut directories)
             .map_err(|error| with_entry_path(&entry, error))
             .map_err(failed)?;
+        // Consume ignored content, so that it is not taken for the next entry's headers.
+        let mut ignored = entry.take(limits::LAYER_HEADER_BYTES_MAX as u64);
+        io::copy(&mut ignored, &mut io::sink()).map_err(failed)?;
     }
     // Adding files changes a directory's mtime, so set directory times last, deepest first.
-    for (path, seconds) in directories.iter().rev() {
-        budget.check_time().and_then(|()| layer.set_time(path, *seconds)).map_err(failed)?;
+    for (path, time) in directories.iter().rev() {
+        budget.check_time().and_then(|()| layer.set_time(path, *time)).map_err(failed)?;
     }
     // Data after the end-of-archive blocks is part of the digest.
     io::copy(&mut reader, &mut io::sink()).map_err(failed)?;
@@ -91,7 +96,8 @@ pub fn decompress<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> 
     let mut magic = Vec::with_capacity(MAGIC_BYTES);
     source.by_ref().take(MAGIC_BYTES as u64).read_to_end(&mut magic)?;
     let is_gzip = magic.starts_with(&[0x1f, 0x8b]);
-    let is_zstd = magic == [0x28, 0xb5, 0x2f, 0xfd];
+    // A zstd stream starts with a data frame or a skippable frame.
+    let is_zstd = matches!(magic[..], [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18]);
     let whole = io::Cursor::new(magic).chain(source);
     Ok(if is_gzip {
         Box::new(flate2::read::MultiGzDecoder::new(whole))
@@ -113,8 +119,8 @@ struct Budget {
     /// Zero bytes of the uncompressed archive that were not written.
     skipped: Cell<u64>,
     entries: Cell<u64>,
-    /// Bytes read of the next entry's headers, or `None` within an entry.
-    header_bytes: Cell<Option<usize>>,
+    /// What has been read of the next entry's headers, or `None` within an entry.
+    headers: RefCell<Option<Vec<u8>>>,
     /// Total length of the paths of directory entries.
     directory_bytes: Cell<usize>,
     /// The thread's CPU time at which unpacking fails, excluding the allowance for the layer's size.
@@ -122,12 +128,11 @@ struct Budget {
 }
 
 impl Budget {
-    /// Limits the bytes that `read` consumes, because the tar reader holds an entry's headers in memory.
-    fn read_headers<T>(&self, read: impl FnOnce() -> T) -> T {
-        self.header_bytes.set(Some(0));
+    /// Returns the bytes that `read` consumes. They are limited, because they are held in memory.
+    fn read_headers<T>(&self, read: impl FnOnce() -> T) -> (T, Vec<u8>) {
+        *self.headers.borrow_mut() = Some(Vec::new());
         let entry = read();
-        self.header_bytes.set(None);
-        entry
+        (entry, self.headers.take().unwrap_or_default())
     }
 
     fn charge(&self, bytes: u64) -> io::Result<()> {
@@ -166,9 +171,7 @@ impl Budget {
 
     /// Copies a file's content. Runs of zeros take no space, so they do not count as expansion. Images have
     /// gigabytes of them in `/var/log/lastlog` or in preallocated database files.
-    fn copy(&self, from: &mut Entry<'_, impl Read>, to: &mut File) -> io::Result<()> {
-        // The holes of a sparse entry are not bytes of the archive.
-        let may_skip = from.header().entry_type() != EntryType::GNUSparse;
+    fn copy(&self, from: &mut impl Read, to: &mut File, may_skip: bool) -> io::Result<()> {
         let mut chunk = Vec::with_capacity(ZEROS.len());
         loop {
             chunk.clear();
@@ -246,10 +249,11 @@ impl<R: Read> Read for Hashing<'_, R> {
         self.hash.update(&buffer[..count]);
         self.bytes += count as u64;
         self.budget.check(self.bytes - self.budget.skipped.get())?;
-        let headers = &self.budget.header_bytes;
-        headers.set(headers.get().map(|bytes| bytes + count));
-        if headers.get() > Some(limits::LAYER_HEADER_BYTES_MAX) {
-            return Err(refused("the headers of an entry are too large".into()));
+        if let Some(headers) = self.budget.headers.borrow_mut().as_mut() {
+            headers.extend_from_slice(&buffer[..count]);
+            if headers.len() > limits::LAYER_HEADER_BYTES_MAX {
+                return Err(refused("the headers of an entry are too large".into()));
+            }
         }
         Ok(count)
     }
@@ -262,18 +266,21 @@ struct Layer<'a> {
 }
 
 impl Layer<'_> {
-    fn add(&self, entry: &mut Entry<'_, impl Read>, directories: &mut Vec<(PathBuf, i64)>) -> io::Result<()> {
+    fn add(
+        &self,
+        entry: &mut Entry<'_, impl Read>,
+        headers: &[u8],
+        directories: &mut Vec<(PathBuf, Duration)>,
+    ) -> io::Result<()> {
         if entry.header().entry_type().is_pax_global_extensions() {
             // This entry describes no file. It holds archive-wide metadata, such as a commit ID.
             return Ok(());
         }
-        let path = clean(&PathBuf::from(OsStr::from_bytes(&entry.path_bytes())))?;
-        let seconds = entry.header().mtime().ok().and_then(|time| i64::try_from(time).ok()).unwrap_or(0);
+        let metadata = Metadata::of(entry, headers)?;
+        let path = clean(Path::new(OsStr::from_bytes(&metadata.path)))?;
         self.budget.enter(&path)?;
-        let Some(name) = path.file_name() else {
-            // For the root directory, only the owner and mode apply.
-            return self.set_attributes(&self.root, Path::new("."), entry);
-        };
+        // A container's root directory has the attributes of its writable layer.
+        let Some(name) = path.file_name() else { return Ok(()) };
         let name = Name::new(name.as_bytes())?;
         let parent = self.parent(path.parent().unwrap_or(Path::new("")))?;
         if name.as_bytes() == b".wh..wh..opq" {
@@ -286,22 +293,29 @@ impl Layer<'_> {
                 hidden => whiteout(&parent, &Name::new(hidden)?),
             };
         }
-        self.create(&parent, &name, entry)?;
-        if entry.header().entry_type() == EntryType::Directory {
+        self.create(&parent, &name, &metadata, entry)?;
+        set_attributes(&parent, &name, &metadata)?;
+        if metadata.kind == EntryType::Directory {
             self.implicit.borrow_mut().remove(&path);
             let bytes = &self.budget.directory_bytes;
             bytes.set(bytes.get() + path.as_os_str().len());
             if bytes.get() <= limits::LAYER_DIRECTORY_PATH_BYTES_MAX {
-                directories.push((path, seconds));
+                directories.push((path, metadata.modified));
             }
-        } else if entry.header().entry_type() != EntryType::Link {
-            touch(&parent, &name, seconds)?;
+        } else {
+            touch(&parent, &name, metadata.modified)?;
         }
         Ok(())
     }
 
-    fn create(&self, parent: &OwnedFd, name: &Name, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
-        let kind = entry.header().entry_type();
+    fn create(
+        &self,
+        parent: &OwnedFd,
+        name: &Name,
+        metadata: &Metadata<'_>,
+        entry: &mut Entry<'_, impl Read>,
+    ) -> io::Result<()> {
+        let (kind, target) = (metadata.kind, Path::new(OsStr::from_bytes(&metadata.target)));
         if kind != EntryType::Directory {
             remove(parent, name)?;
         }
@@ -315,7 +329,7 @@ impl Layer<'_> {
                     flags,
                     Mode::from_raw_mode(0o600),
                 )?);
-                self.budget.copy(entry, &mut file)?;
+                self.fill(&mut file, metadata, entry)?;
             }
             EntryType::Directory => {
                 match rustix::fs::mkdirat(parent, name.as_path(), Mode::from_raw_mode(0o755)) {
@@ -323,22 +337,29 @@ impl Layer<'_> {
                     result => result?,
                 }
             }
-            EntryType::Symlink => {
-                let target = entry.link_name_bytes().ok_or(io::ErrorKind::InvalidData)?;
-                rustix::fs::symlinkat(OsStr::from_bytes(&target), parent, name.as_path())?;
-            }
-            EntryType::Link => {
-                let target = entry.link_name_bytes().ok_or(io::ErrorKind::InvalidData)?;
-                return self.link(&clean(Path::new(OsStr::from_bytes(&target)))?, parent, name);
-            }
+            EntryType::Symlink => rustix::fs::symlinkat(target, parent, name.as_path())?,
+            EntryType::Link => self.link(&clean(target)?, parent, name)?,
             EntryType::Fifo => node(parent, name, FileType::Fifo, 0)?,
             EntryType::Char => node(parent, name, FileType::CharacterDevice, device(entry)?)?,
             EntryType::Block => node(parent, name, FileType::BlockDevice, device(entry)?)?,
-            // The tar reader has consumed the extension headers. Other entry types have no file system
-            // equivalent.
-            _ => return Ok(()),
+            _ => return Err(refused(format!("unsupported entry type {kind:?}"))),
         }
-        self.set_attributes(parent, name.as_path(), entry)
+        Ok(())
+    }
+
+    /// Writes the content of a regular file.
+    fn fill(&self, file: &mut File, metadata: &Metadata<'_>, content: &mut impl Read) -> io::Result<()> {
+        let Some(sparse) = metadata.sparse(content)? else {
+            // The holes of a GNU sparse entry are not bytes of the archive.
+            return self.budget.copy(content, file, metadata.kind != EntryType::GNUSparse);
+        };
+        for (offset, length) in sparse.runs {
+            // Even a run of one byte uses a block.
+            self.budget.charge(4096)?;
+            file.seek(SeekFrom::Start(offset))?;
+            self.budget.copy(&mut content.by_ref().take(length), file, false)?;
+        }
+        file.set_len(sparse.size)
     }
 
     /// Creates a hard link. The target may be a whiteout.
@@ -350,13 +371,17 @@ impl Layer<'_> {
 
     /// Opens a directory in the layer, creating missing components.
     fn parent(&self, path: &Path) -> io::Result<OwnedFd> {
+        self.create_directories(path, limits::LAYER_DANGLING_LINKS_MAX)
+    }
+
+    fn create_directories(&self, path: &Path, links_left: usize) -> io::Result<OwnedFd> {
         match self.open_beneath(path) {
             Err(error) if error == rustix::io::Errno::NOENT => {}
             result => return Ok(result?),
         }
         let mut current = self.open_beneath(Path::new(""))?;
         let mut walked = PathBuf::new();
-        for part in path.components() {
+        for part in path.components().filter(|part| *part != Component::RootDir) {
             walked.push(part);
             match rustix::fs::mkdirat(&current, part.as_os_str(), Mode::from_raw_mode(0o755)) {
                 Ok(()) => {
@@ -364,11 +389,30 @@ impl Layer<'_> {
                     self.budget.enter(&walked)?;
                     self.budget.charge(4096)?;
                     self.implicit.borrow_mut().insert(&walked);
+                    // The mode must not depend on the node's umask.
+                    rustix::fs::chmodat(
+                        &current,
+                        part.as_os_str(),
+                        Mode::from_raw_mode(0o755),
+                        AtFlags::empty(),
+                    )?;
                 }
                 Err(rustix::io::Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
-            current = self.open_beneath(&walked)?;
+            current = match self.open_beneath(&walked) {
+                // A symlink may precede its target in the archive, such as `lib -> usr/lib`.
+                Err(rustix::io::Errno::NOENT) if links_left > 0 => {
+                    self.budget.check_time()?;
+                    let target = rustix::fs::readlinkat(&current, part.as_os_str(), Vec::new())?;
+                    let directory = walked.parent().unwrap_or(Path::new(""));
+                    self.create_directories(
+                        &directory.join(OsStr::from_bytes(target.as_bytes())),
+                        links_left - 1,
+                    )?
+                }
+                opened => opened?,
+            };
         }
         Ok(current)
     }
@@ -380,29 +424,9 @@ impl Layer<'_> {
         durable_file::resolve::openat2(self.root.as_fd(), path, flags, Mode::empty(), resolve)
     }
 
-    fn set_attributes(
-        &self,
-        parent: &OwnedFd,
-        name: &Path,
-        entry: &mut Entry<'_, impl Read>,
-    ) -> io::Result<()> {
-        let header = entry.header();
-        let (uid, gid) = (header.uid()?, header.gid()?);
-        let owner = |id: u64| u32::try_from(id).map_err(|_| io::Error::from(io::ErrorKind::InvalidData));
-        let (uid, gid) = (Uid::from_raw(owner(uid)?), Gid::from_raw(owner(gid)?));
-        rustix::fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
-        if header.entry_type() != EntryType::Symlink {
-            // Set the mode after the owner, because chown clears the setuid bit.
-            let mode = Mode::from_raw_mode(header.mode()? & 0o7777);
-            rustix::fs::chmodat(parent, name, mode, AtFlags::empty())?;
-            set_xattrs(parent, name, entry)?;
-        }
-        Ok(())
-    }
-
-    fn set_time(&self, path: &Path, seconds: i64) -> io::Result<()> {
+    fn set_time(&self, path: &Path, time: Duration) -> io::Result<()> {
         let parent = self.parent(path.parent().unwrap_or(Path::new("")))?;
-        path.file_name().map_or(Ok(()), |name| touch(&parent, &Name::new(name.as_bytes())?, seconds))
+        path.file_name().map_or(Ok(()), |name| touch(&parent, &Name::new(name.as_bytes())?, time))
     }
 }
 
@@ -459,30 +483,44 @@ fn device(entry: &Entry<'_, impl Read>) -> io::Result<u64> {
     Ok(rustix::fs::makedev(major, minor))
 }
 
-fn touch(parent: &OwnedFd, name: &Name, seconds: i64) -> io::Result<()> {
-    let time = Timespec { tv_sec: seconds, tv_nsec: 0 };
+fn touch(parent: &OwnedFd, name: &Name, time: Duration) -> io::Result<()> {
+    let time = Timespec { tv_sec: time.as_secs().cast_signed(), tv_nsec: time.subsec_nanos().into() };
     let times = Timestamps { last_access: time, last_modification: time };
     Ok(rustix::fs::utimensat(parent, name.as_path(), &times, AtFlags::SYMLINK_NOFOLLOW)?)
 }
 
-/// Sets file capabilities and `user.*` attributes. `trusted.*` is ignored, because an archive could use it to
-/// forge whiteouts.
-fn set_xattrs(parent: &OwnedFd, name: &Path, entry: &mut Entry<'_, impl Read>) -> io::Result<()> {
-    let Some(extensions) = entry.pax_extensions()? else { return Ok(()) };
-    let path = fd_path(parent).join(name);
-    for extension in extensions {
-        let extension = extension?;
-        let Some(key) = extension.key().ok().and_then(|key| key.strip_prefix("SCHILY.xattr.")) else {
-            continue;
-        };
-        if key == "security.capability" || key.starts_with("user.") {
-            match rustix::fs::lsetxattr(&path, key, extension.value_bytes(), XattrFlags::empty()) {
+/// Sets the owner, the extended attributes and the mode. Those of a hard link apply to its target too.
+fn set_attributes(parent: &OwnedFd, name: &Name, metadata: &Metadata<'_>) -> io::Result<()> {
+    let name = name.as_path();
+    let (uid, gid) = (Uid::from_raw(metadata.uid), Gid::from_raw(metadata.gid));
+    // The owner comes first, because chown clears the setuid bit and file capabilities.
+    rustix::fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
+    // chmod would follow a symlink out of the layer, and a hard link can be a symlink.
+    let is_symlink = if metadata.kind == EntryType::Link {
+        let stat = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
+        FileType::from_raw_mode(stat.st_mode) == FileType::Symlink
+    } else {
+        metadata.kind == EntryType::Symlink
+    };
+    if is_symlink {
+        return Ok(());
+    }
+    // Other attributes are ignored, because they could forge whiteouts or security labels.
+    let allowed = ["security.capability", "system.posix_acl_", "user."];
+    for (key, value) in metadata.attributes() {
+        if allowed.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
+            match rustix::fs::lsetxattr(
+                fd_path(parent).join(name),
+                OsStr::from_bytes(key),
+                value,
+                XattrFlags::empty(),
+            ) {
                 Ok(()) | Err(rustix::io::Errno::NOTSUP | rustix::io::Errno::PERM) => {}
                 Err(error) => return Err(error.into()),
             }
         }
     }
-    Ok(())
+    Ok(rustix::fs::chmodat(parent, name, Mode::from_raw_mode(metadata.mode), AtFlags::empty())?)
 }
 
 #[cfg(test)]

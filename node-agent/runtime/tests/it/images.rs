@@ -79,7 +79,9 @@ fn compressed_layers_are_recognised() {
     let layer = tar_of(&[("file", tar::EntryType::Regular, "content")]);
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(&layer).unwrap();
-    for packed in [gzip.finish().unwrap(), zstd::encode_all(&layer[..], 1).unwrap()] {
+    let frame = zstd::encode_all(&layer[..], 1).unwrap();
+    let after_skippable = [&b"\x50\x2a\x4d\x18\0\0\0\0"[..], &frame[..]].concat();
+    for packed in [gzip.finish().unwrap(), frame, after_skippable] {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(unpack::unpack(&packed[..], directory.path()).unwrap().diff_id, digest_of(&layer));
         assert_eq!(std::fs::read_to_string(directory.path().join("file")).unwrap(), "content");
@@ -466,4 +468,76 @@ fn unlisted_directories_inherit_their_owner_and_mode() {
     let at = |path: &str| upper.path().join(path).metadata().unwrap();
     assert_eq!(["tmp", "link", "listed"].map(|path| at(path).uid()), [1000, 0, 1000]);
     assert_eq!(at("tmp").mode() & 0o7777, 0o644);
+}
+
+/// Encodes PAX records of 7 to 96 bytes each.
+fn pax(records: &[&str]) -> String {
+    records.iter().map(|record| format!("{} {record}\n", record.len() + 4)).collect()
+}
+
+#[test]
+fn pax_records_may_contain_line_feeds() {
+    if !is_root() {
+        return;
+    }
+    use tar::EntryType::{Regular, XHeader};
+    let records = pax(&["SCHILY.xattr.user.a=b\n\nc", "mtime=7.25", "path=two\nlines", "uid=3000000"]);
+    let layer = tar_of(&[(".wh.gone", Regular, "ignored"), ("x", XHeader, &records), ("short", Regular, "")]);
+    let directory = tempfile::tempdir().unwrap();
+    unpack::unpack(&layer[..], directory.path()).unwrap();
+    let path = directory.path().join("two\nlines");
+    let found = path.metadata().unwrap();
+    assert_eq!((found.uid(), found.mtime(), found.mtime_nsec()), (3_000_000, 7, 250_000_000));
+    let mut value = [0; 8];
+    match rustix::fs::getxattr(&path, "user.a", &mut value) {
+        Err(rustix::io::Errno::NOTSUP) => {}
+        length => assert_eq!(&value[..length.unwrap()], b"b\n\nc"),
+    }
+}
+
+#[test]
+fn sparse_files_are_restored_from_every_pax_format() {
+    if !is_root() {
+        return;
+    }
+    use tar::EntryType::{Regular, XHeader};
+    let with_layout = format!("2\n1\n2\n4\n1\n{}abc", "\0".repeat(502));
+    for (records, content) in [
+        ("major=1 realsize=6", with_layout.as_str()),
+        ("size=6 map=1,2,4,1", "abc"),
+        ("size=6 offset=1 numbytes=2 offset=4 numbytes=1", "abc"),
+    ] {
+        let records = records.split(' ').chain(["name=file"]);
+        let records: String = records.map(|record| pax(&[&format!("GNU.sparse.{record}")])).collect();
+        let layer = tar_of(&[("x", XHeader, &records), ("GNUSparseFile.0/file", Regular, content)]);
+        let directory = tempfile::tempdir().unwrap();
+        unpack::unpack(&layer[..], directory.path()).unwrap();
+        assert_eq!(std::fs::read(directory.path().join("file")).unwrap(), b"\0ab\0c\0", "{records}");
+    }
+}
+
+#[test]
+fn irregular_archives_unpack_as_in_containerd() {
+    if !is_root() {
+        return;
+    }
+    use tar::EntryType::{Link, Regular, Symlink};
+    let mut old_directory = tar::Header::new_old();
+    old_directory.as_old_mut().name[..4].copy_from_slice(b"old/");
+    old_directory.set_size(0);
+    old_directory.set_cksum();
+    let records = pax(&["uid=123456"]);
+    let rest = tar_of(&[
+        ("lib", Symlink, "/usr/lib"),
+        ("lib/file", Regular, ""),
+        ("x", tar::EntryType::XHeader, &records),
+        ("hard", Link, "lib/file"),
+        ("old/last", Regular, "x"),
+    ]);
+    // The archive ends with the last byte of content.
+    let layer = [&old_directory.as_bytes()[..], &rest[..rest.len() - 1024 - 511]].concat();
+    let directory = tempfile::tempdir().unwrap();
+    assert_eq!(unpack::unpack(&layer[..], directory.path()).unwrap().diff_id, digest_of(&layer));
+    assert_eq!(directory.path().join("usr/lib/file").metadata().unwrap().uid(), 123_456);
+    assert_eq!(std::fs::read(directory.path().join("old/last")).unwrap(), b"x");
 }
