@@ -46,6 +46,7 @@ fn name_of(spec: Option<ImageSpec>) -> Result<String> {
 
 fn describe(image: image::Image) -> Image {
     let (uid, username) = match Account::of_image(&image.defaults.user).0 {
+        Account::Id(_) if image.defaults.user.is_empty() => (None, String::new()),
         Account::Id(value) => (Some(Int64Value { value }), String::new()),
         Account::Name(name) => (None, name.to_string()),
     };
@@ -105,7 +106,9 @@ impl ImageService for Service {
     async fn remove_image(&self, request: Request<RemoveImageRequest>) -> Reply<RemoveImageResponse> {
         let name = name_of(request.into_inner().image)?;
         let (images, in_use) = (self.runtime.images.clone(), self.runtime.layers_in_use());
-        blocking(move || images.remove(&name, &in_use)).await?;
+        // The CRI removes an image with all of its tags, even if the request names only one.
+        let id = images.find(&name).map_or(name, |image| image.id);
+        blocking(move || images.remove(&id, &in_use)).await?;
         Ok(Response::new(RemoveImageResponse {}))
     }
 

@@ -9,7 +9,7 @@ use kontiki_runtime::image::pull::Puller;
 use kontiki_runtime::image::store::digest_of;
 use kontiki_runtime::image::{Reference, Store, config};
 use parking_lot::Mutex;
-use proto::cri::{AuthConfig, ImageSpec, ImageStatusRequest, PullImageRequest};
+use proto::cri::{AuthConfig, ImageSpec, ImageStatusRequest, PullImageRequest, RemoveImageRequest};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
@@ -207,6 +207,29 @@ async fn a_layer_is_downloaded_once_and_reused_only_by_authorized_pulls() {
         () = serve_with_tokens(listener, &requests) => {}
         () = test => {}
     }
+}
+
+#[test]
+fn removing_an_image_by_tag_removes_its_other_tags() {
+    without_pods("tags", async |node| {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let server = tokio::spawn(async move { serve_with_tokens(listener, &Mutex::default()).await });
+        let spec =
+            |tag: &str| Some(ImageSpec { image: format!("{address}/one:{tag}"), ..ImageSpec::default() });
+        let auth = AuthConfig { username: "ann".into(), password: "secret".into(), ..AuthConfig::default() };
+        for tag in ["1", "3"] {
+            let request =
+                PullImageRequest { image: spec(tag), auth: Some(auth.clone()), ..Default::default() };
+            node.images.pull_image(request).await.unwrap();
+        }
+        server.abort();
+        let request = ImageStatusRequest { image: spec("3"), verbose: false };
+        let image = node.images.image_status(request.clone()).await.unwrap().into_inner().image.unwrap();
+        assert_eq!((image.repo_tags.len(), image.uid), (2, None), "the image names no user");
+        node.images.remove_image(RemoveImageRequest { image: spec("1") }).await.unwrap();
+        assert_eq!(node.images.image_status(request).await.unwrap().into_inner().image, None);
+    });
 }
 
 /// Serves an image with one layer, and breaks its downloads after the numbers of bytes in `cuts`, in turn.
