@@ -11,14 +11,15 @@ use crate::error::{Error, Result};
 use crate::limits::CDI_HOOK_TIMEOUT;
 use crate::spec;
 
-/// `containerEdits` of a spec file.
+/// `containerEdits` of a spec file. An unknown edit is an error, because the device may not work without it.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Edits {
     env: Vec<String>,
     device_nodes: Vec<DeviceNode>,
     mounts: Vec<Mount>,
     hooks: Vec<Hook>,
+    #[serde(alias = "additionalGIDs")]
     additional_gids: Vec<u32>,
     intel_rdt: Option<LinuxIntelRdt>,
     net_devices: Vec<LinuxNetDevice>,
@@ -68,6 +69,9 @@ impl Edits {
         }
         let process = document.process_mut().as_mut().expect("the runtime's specs have a process");
         for variable in &self.env {
+            if variable.find('=').is_none_or(|position| position == 0) {
+                return Err(Error::Invalid(format!("invalid CDI environment variable {variable:?}")));
+            }
             put(process.env_mut(), variable.clone(), |old| {
                 old.split('=').next() == variable.split('=').next()
             });
@@ -91,23 +95,11 @@ impl DeviceNode {
         if !Path::new(&self.path).starts_with("/dev") {
             return Err(Error::Invalid(format!("CDI device node {:?} is not below /dev", self.path)));
         }
-        let mut node = match (self.r#type.as_deref().and_then(|kind| kind.parse().ok()), self.major) {
-            (
-                Some(kind @ (LinuxDeviceType::B | LinuxDeviceType::C | LinuxDeviceType::P)),
-                Some(major @ 1..),
-            ) => {
-                let mut node = LinuxDevice::default();
-                node.set_path(self.path.clone().into()).set_typ(kind).set_file_mode(Some(0o666));
-                node.set_major(major.into()).set_minor(self.minor.unwrap_or(0).into());
-                node
-            }
-            _ => spec::device_node(self.host_path.as_deref().unwrap_or(&self.path), &self.path)?,
-        };
-        node.set_file_mode(self.file_mode.map(|mode| mode & 0o777).or(node.file_mode()));
+        let mut node = self.complete()?;
+        node.set_file_mode(self.file_mode.map(|mode| mode & 0o777).or(node.file_mode()).or(Some(0o666)));
         // Make the container's user and group the default owner of the device node, because the container
         // otherwise could not use it.
-        node.set_uid(self.uid.or(Some(user.uid()).filter(|id| *id > 0)).or(node.uid()));
-        node.set_gid(self.gid.or(Some(user.gid()).filter(|id| *id > 0)).or(node.gid()));
+        node.set_uid(self.uid.or(Some(user.uid()))).set_gid(self.gid.or(Some(user.gid())));
         let access = self.permissions.as_deref().filter(|letters| !letters.is_empty()).unwrap_or("rwm");
         if access != "none" && node.typ() != LinuxDeviceType::P {
             let rules = linux.resources_mut().get_or_insert_default().devices_mut();
@@ -116,13 +108,42 @@ impl DeviceNode {
         put(linux.devices_mut(), node, |old| old.path() == Path::new(&self.path));
         Ok(())
     }
+
+    /// Returns the node with the host device's mode, and with its type and numbers unless they are specified.
+    fn complete(&self) -> Result<LinuxDevice> {
+        let invalid = || Error::Invalid(format!("CDI device node {:?} has the wrong type", self.path));
+        let kind = match self.r#type.as_deref().unwrap_or_default() {
+            "" => None,
+            "b" => Some(LinuxDeviceType::B),
+            "c" | "u" => Some(LinuxDeviceType::C),
+            "p" => Some(LinuxDeviceType::P),
+            _ => return Err(invalid()),
+        };
+        let major = self.major.filter(|major| *major > 0);
+        let host_path = self.host_path.as_deref().filter(|path| !path.is_empty()).unwrap_or(&self.path);
+        let host = spec::device_node(host_path, &self.path);
+        let mut node = match kind.filter(|kind| major.is_some() || *kind == LinuxDeviceType::P) {
+            Some(kind) => host.unwrap_or_default().set_path(self.path.clone().into()).set_typ(kind).clone(),
+            None => host?,
+        };
+        if kind.is_some_and(|kind| kind != node.typ()) {
+            return Err(invalid());
+        }
+        if let Some(major) = major {
+            node.set_major(major.into()).set_minor(self.minor.unwrap_or(0).into());
+        }
+        Ok(node)
+    }
 }
 
 impl Mount {
     fn apply(&self, mounts: &mut Option<Vec<oci::Mount>>) {
         let kind = self.r#type.as_deref().filter(|kind| !kind.is_empty()).unwrap_or("bind");
         let mut options: Vec<&str> = self.options.iter().map(String::as_str).collect();
-        if kind == "bind" && !options.contains(&"bind") && !options.contains(&"rbind") {
+        // A `bind` option makes a bind mount whatever the type, which is often `none`.
+        let is_bind = options.contains(&"bind") || options.contains(&"rbind");
+        let kind = if is_bind { "bind" } else { kind };
+        if kind == "bind" && !is_bind {
             options.push("bind");
         }
         let mount = spec::mounts::mount(&self.container_path, kind, &self.host_path, &options);
@@ -177,7 +198,10 @@ mod tests {
 
     #[test]
     fn edits_replace_entries_with_the_same_name() {
-        let mounts = json!([{"hostPath": "/new", "containerPath": "/opt/a", "options": ["ro"]}]);
+        let mounts = json!([
+            {"hostPath": "/new", "containerPath": "/opt/a", "options": ["ro"]},
+            {"hostPath": "/c", "containerPath": "/opt/a/c", "type": "none", "options": ["rbind"]},
+        ]);
         let hooks = json!([{"hookName": "createContainer", "path": "/bin/hook"}]);
         let edits = json!({"env": ["A=new"], "mounts": mounts, "hooks": hooks, "additionalGids": [0, 5, 44]});
         let document = applied(edits).unwrap();
@@ -185,7 +209,8 @@ mod tests {
         assert_eq!(document["process"]["user"]["additionalGids"], json!([5, 44]));
         let parent =
             json!({"destination": "/opt/a", "type": "bind", "source": "/new", "options": ["ro", "bind"]});
-        assert_eq!(document["mounts"], json!([parent, {"destination": "/opt/a/b"}]));
+        let other = json!({"destination": "/opt/a/c", "type": "bind", "source": "/c", "options": ["rbind"]});
+        assert_eq!(document["mounts"], json!([parent, {"destination": "/opt/a/b"}, other]));
         assert_eq!(document["hooks"]["createContainer"][0]["timeout"], CDI_HOOK_TIMEOUT.as_secs());
     }
 
@@ -210,6 +235,23 @@ mod tests {
     }
 
     #[test]
+    fn a_specified_device_node_takes_only_its_mode_from_the_host() {
+        use std::os::unix::fs::MetadataExt;
+
+        let mode = std::fs::metadata("/dev/kmsg").map_or(0o666, |host| host.mode() & 0o777);
+        for (node, expected) in [
+            (json!({"path": "/dev/kmsg", "type": "c", "major": 9}), json!(["c", 9, mode])),
+            (json!({"path": "/dev/zero", "hostPath": "", "major": 9}), json!(["c", 9, 0o666])),
+            (json!({"path": "/dev/no-such-pipe", "type": "p"}), json!(["p", 0, 0o666])),
+        ] {
+            let document = applied(json!({"deviceNodes": [node]})).unwrap();
+            let found = &document["linux"]["devices"][0];
+            assert_eq!(json!([found["type"], found["major"], found["fileMode"]]), expected);
+        }
+        assert!(serde_json::from_value::<Edits>(json!({"newEdit": []})).is_err());
+    }
+
+    #[test]
     fn unsupported_edits_are_rejected() {
         for edits in [
             json!({"hooks": [{"hookName": "startContainer", "path": "/bin/hook"}]}),
@@ -217,6 +259,9 @@ mod tests {
             json!({"deviceNodes": [{"path": "/data/null", "hostPath": "/dev/null"}]}),
             json!({"netDevices": [{"hostInterfaceName": "eth1", "name": "net0"}]}),
             json!({"intelRdt": {"closID": "gold"}}),
+            json!({"env": ["A"]}),
+            json!({"deviceNodes": [{"path": "/dev/null", "type": "b"}]}),
+            json!({"deviceNodes": [{"path": "/dev/null", "type": "x"}]}),
         ] {
             assert!(applied(edits.clone()).is_err(), "{edits}");
         }
