@@ -167,8 +167,8 @@ pub const PATH_BYTES_MAX: usize = 4096;
 /// Maximum symlinks followed when resolving a path, as in the kernel.
 pub const SYMLINKS_MAX: usize = 40;
 
-/// Maximum bytes of `/etc/passwd` or `/etc/group` that are searched for a user.
-pub const PASSWD_BYTES_MAX: u64 = 4 << 20;
+/// Maximum bytes of `/etc/passwd` or `/etc/group` that are searched for a user, as in containerd.
+pub const PASSWD_BYTES_MAX: u64 = 10 << 20;
 
 /// Maximum path components resolved to find an image's `/etc/passwd` or `/etc/group`. Breaks symlink loops.
 pub const PASSWD_PATH_STEPS_MAX: usize = 256;

@@ -12,9 +12,23 @@ use super::{Request, mounted_by_config};
 use crate::error::{Error, Result};
 use crate::sys;
 
-/// Entries of the host's `/dev` that are skipped, because every container has its own.
-const SKIPPED_IN_DEV: &[&str] =
-    &["pts", "shm", "fd", "mqueue", "console", "ptmx", "stdin", "stdout", "stderr", "core"];
+/// Entries of the host's `/dev` that are skipped, because every container has its own, or because they
+/// belong to LXC or udev.
+const SKIPPED_IN_DEV: &[&str] = &[
+    "pts",
+    "shm",
+    "fd",
+    "mqueue",
+    "console",
+    "ptmx",
+    "stdin",
+    "stdout",
+    "stderr",
+    "core",
+    ".lxc",
+    ".lxd-mounts",
+    ".udev",
+];
 
 /// Maximum depth when searching `/dev` for a privileged container's devices.
 const DEV_DEPTH_MAX: usize = 3;

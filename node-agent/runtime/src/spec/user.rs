@@ -291,4 +291,15 @@ mod tests {
         let user = Accounts { group, ..accounts() }.resolve(&Default::default(), "app").unwrap();
         assert_eq!(user.groups, [12, 1001]);
     }
+
+    #[test]
+    fn a_user_is_found_at_the_end_of_a_large_file() {
+        let layer = tempfile::tempdir().unwrap();
+        std::fs::create_dir(layer.path().join("etc")).unwrap();
+        std::fs::write(layer.path().join("etc/passwd"), "#".repeat(9 << 20) + "\napp:x:7:7").unwrap();
+        assert_eq!(
+            Accounts::read(&[layer.path().into()]).resolve(&Default::default(), "app").unwrap().uid,
+            7
+        );
+    }
 }
