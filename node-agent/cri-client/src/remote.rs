@@ -246,7 +246,10 @@ impl Runtime for Remote {
 
     async fn container_stats(&self) -> Result<Vec<v1::ContainerStats>> {
         let request = v1::ListContainerStatsRequest { filter: None };
-        Ok(with_default_timeout(self.runtime.clone().list_container_stats(request)).await?.stats)
+        let mut stats = with_default_timeout(self.runtime.clone().list_container_stats(request)).await?.stats;
+        // Runtimes also list containers that are not running, with only their disk usage.
+        stats.retain(|stats| stats.cpu.is_some() || stats.memory.is_some());
+        Ok(stats)
     }
 
     async fn sandbox_stats(&self) -> Result<Vec<v1::PodSandboxStats>> {

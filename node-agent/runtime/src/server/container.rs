@@ -10,7 +10,7 @@ use tokio::sync::{OnceCell, watch};
 
 use super::record::{self, ContainerRecord};
 use super::sandbox::Sandbox;
-use super::stats::Walk;
+use super::stats::{CpuRate, Walk};
 use super::{Runtime, blocking, new_id, now_ns};
 use crate::cdi;
 use crate::error::{Error, Result};
@@ -38,8 +38,7 @@ pub struct Container {
     pub state: watch::Sender<Option<State>>,
     /// The current resource limits, if they were updated after creation.
     pub resources: Mutex<Option<LinuxContainerResources>>,
-    /// The timestamp and CPU time of the last sample, both in nanoseconds.
-    pub last_usage: Mutex<Option<(i64, u64)>>,
+    pub cpu_rate: CpuRate,
     /// The cached disk usage of the writable layer. Lock only on blocking threads.
     pub last_walk: Mutex<Option<Walk>>,
     /// Set once the stop signal has been sent.
@@ -468,7 +467,7 @@ pub fn container_of(
         directory,
         state: watch::Sender::new(None),
         resources: Mutex::default(),
-        last_usage: Mutex::default(),
+        cpu_rate: CpuRate::default(),
         last_walk: Mutex::default(),
         stop_signaled: OnceCell::new(),
     }

@@ -8,9 +8,9 @@ use ipnet::IpNet;
 use proto::cri::runtime_service_server::RuntimeService;
 use proto::cri::{
     AttachRequest, AttachResponse, CgroupDriver, CheckpointContainerRequest, CheckpointContainerResponse,
-    ContainerEventResponse, ContainerFilter, ContainerState, ContainerStateValue, ContainerStatsRequest,
-    ContainerStatsResponse, ContainerStatusRequest, ContainerStatusResponse, CreateContainerRequest,
-    CreateContainerResponse, ExecRequest, ExecResponse, ExecSyncRequest, ExecSyncResponse, GetEventsRequest,
+    ContainerEventResponse, ContainerFilter, ContainerStatsRequest, ContainerStatsResponse,
+    ContainerStatusRequest, ContainerStatusResponse, CreateContainerRequest, CreateContainerResponse,
+    ExecRequest, ExecResponse, ExecSyncRequest, ExecSyncResponse, GetEventsRequest,
     LinuxRuntimeConfiguration, ListContainerStatsRequest, ListContainerStatsResponse, ListContainersRequest,
     ListContainersResponse, ListMetricDescriptorsRequest, ListMetricDescriptorsResponse,
     ListPodSandboxMetricsRequest, ListPodSandboxMetricsResponse, ListPodSandboxRequest,
@@ -293,7 +293,7 @@ impl RuntimeService for Service {
             id: filter.id,
             pod_sandbox_id: filter.pod_sandbox_id,
             label_selector: filter.label_selector,
-            state: Some(ContainerStateValue { state: ContainerState::ContainerRunning.into() }),
+            state: None,
         };
         let chosen: Vec<_> = self
             .runtime

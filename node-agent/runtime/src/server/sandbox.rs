@@ -15,6 +15,7 @@ use proto::cri::{
 use tokio::time::Instant;
 
 use super::record::{self, SandboxRecord};
+use super::stats::CpuRate;
 use super::{Runtime, blocking, new_id, now_ns};
 use crate::error::{Error, Result};
 use crate::limits::{CLEANUP_RETRIES_MAX, CLEANUP_RETRY, KILL_TIMEOUT, SHIM_START_TIMEOUT};
@@ -50,6 +51,7 @@ pub struct Sandbox {
     pub description: Mutex<Option<Description>>,
     /// Held while the pod is being stopped or removed.
     pub changing: tokio::sync::Mutex<()>,
+    pub cpu_rate: CpuRate,
 }
 
 impl Sandbox {
@@ -288,6 +290,7 @@ impl Runtime {
             ending: AtomicBool::new(false),
             description: Mutex::default(),
             changing: tokio::sync::Mutex::default(),
+            cpu_rate: CpuRate::default(),
             record: Mutex::new(record),
             config,
             id,

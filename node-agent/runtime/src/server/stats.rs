@@ -56,10 +56,19 @@ impl Container {
             ["upper", super::record::ANONYMOUS_VOLUMES].map(|name| files::usage(&self.directory.join(name)));
         *last.insert(Walk { at: Instant::now(), free, bytes: root.0 + volumes.0, inodes: root.1 + volumes.1 })
     }
+}
 
+/// Measures a CPU rate between samples.
+#[derive(Debug, Default)]
+pub struct CpuRate {
+    /// The timestamp and CPU time of the last sample, both in nanoseconds.
+    last: parking_lot::Mutex<Option<(i64, u64)>>,
+}
+
+impl CpuRate {
     /// Returns the average CPU usage since the last sample, in nanocores.
-    fn nano_cores(&self, now: i64, cpu_ns: u64) -> Option<UInt64Value> {
-        let last = self.last_usage.lock().replace((now, cpu_ns));
+    fn sample(&self, now: i64, cpu_ns: u64) -> Option<UInt64Value> {
+        let last = self.last.lock().replace((now, cpu_ns));
         let (then, before) = last?;
         let elapsed = u64::try_from(now - then).ok().filter(|elapsed| *elapsed > 0)?;
         let used = u128::from(cpu_ns.saturating_sub(before)) * 1_000_000_000 / u128::from(elapsed);
@@ -68,7 +77,7 @@ impl Container {
 }
 
 impl Runtime {
-    /// Returns the resource usage of a container.
+    /// Returns the resource usage of a container. Only a running one has CPU and memory usage.
     pub async fn container_stats(&self, container: &Arc<Container>) -> Result<ContainerStats> {
         let upper = container.directory.join("upper");
         let walked = Arc::clone(container);
@@ -80,7 +89,7 @@ impl Runtime {
         })
         .await?;
         let now = now_ns();
-        let usage = self.cgroups.usage(&container.record.cgroup);
+        let usage = container.check_running().ok().map(|()| self.cgroups.usage(&container.record.cgroup));
         Ok(ContainerStats {
             attributes: Some(ContainerAttributes {
                 id: container.id.clone(),
@@ -88,8 +97,8 @@ impl Runtime {
                 labels: listed(&container.config.labels),
                 annotations: listed(&container.config.annotations),
             }),
-            cpu: Some(cpu(now, &usage, container.nano_cores(now, usage.cpu_ns))),
-            memory: Some(memory(now, &usage)),
+            cpu: usage.map(|usage| cpu(now, &usage, &container.cpu_rate)),
+            memory: usage.map(|usage| memory(now, &usage)),
             writable_layer: Some(FilesystemUsage {
                 timestamp: now,
                 fs_id: Some(FilesystemIdentifier { mountpoint: upper.display().to_string() }),
@@ -112,7 +121,7 @@ impl Runtime {
         let network =
             shim.filter(|_| sandbox.is_ready() && !sandbox.on_host_network()).map(|pid| network(now, pid));
         let linux = LinuxPodSandboxStats {
-            cpu: Some(cpu(now, &usage, None)),
+            cpu: Some(cpu(now, &usage, &sandbox.cpu_rate)),
             memory: Some(memory(now, &usage)),
             network,
             process: Some(ProcessUsage { timestamp: now, process_count: value(usage.pids) }),
@@ -131,7 +140,8 @@ impl Runtime {
     }
 }
 
-fn cpu(timestamp: i64, usage: &Usage, usage_nano_cores: Option<UInt64Value>) -> CpuUsage {
+fn cpu(timestamp: i64, usage: &Usage, rate: &CpuRate) -> CpuUsage {
+    let usage_nano_cores = rate.sample(timestamp, usage.cpu_ns);
     CpuUsage { timestamp, usage_core_nano_seconds: value(usage.cpu_ns), usage_nano_cores }
 }
 

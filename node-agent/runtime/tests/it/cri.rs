@@ -79,6 +79,15 @@ fn the_container_lifecycle_works_through_cri() {
         assert!(node.wait_for_text(&log, "bye").await.lines().count() == 1, "the rotated log is left alone");
         assert!(node.runtime.reopen_container_log(reopen).await.is_err(), "the container has exited");
 
+        let listed = node.runtime.list_container_stats(ListContainerStatsRequest::default()).await.unwrap();
+        let exited = listed.into_inner().stats.remove(0);
+        assert!(exited.cpu.is_none() && exited.memory.is_none() && exited.writable_layer.is_some());
+        for has_rate in [false, true] {
+            let request = PodSandboxStatsRequest { pod_sandbox_id: pod.into() };
+            let stats = node.runtime.pod_sandbox_stats(request).await.unwrap().into_inner().stats.unwrap();
+            assert_eq!(stats.linux.unwrap().cpu.unwrap().usage_nano_cores.is_some(), has_rate);
+        }
+
         let remove = RemoveContainerRequest { container_id: id.clone() };
         node.runtime.remove_container(remove.clone()).await.unwrap();
         node.runtime.remove_container(remove).await.unwrap();
