@@ -349,7 +349,8 @@ impl Runtime {
         let container = self.container(id)?;
         // A container that exits during a resize must not fail it.
         if container.phase() != Some(Phase::Exited) {
-            self.cgroups.update_container(&container.record.cgroup, &resources)?;
+            let update = spec::resources::with_swap_limit(resources.clone(), &container.limits());
+            self.cgroups.update_container(&container.record.cgroup, &update)?;
         }
         let resources = spec::resources::updated(container.limits(), resources);
         record::save_resources(&container.directory, &resources)?;

@@ -6,17 +6,35 @@ use proto::cri::{ContainerConfig, LinuxContainerResources};
 /// cgroup v2 files that some kernels lack.
 const OPTIONAL: [&str; 2] = ["memory.swap.max", "memory.oom.group"];
 
-/// Returns the huge page limits and the settings listed in `OPTIONAL`. They are omitted from the OCI spec,
-/// because libcontainer fails if their cgroup files are missing. Where the host supports them, they are
-/// applied separately before the container starts.
+/// Returns the huge page and swap limits, and the settings listed in `OPTIONAL`. libcontainer fails if their
+/// cgroup files are missing. Where the host supports them, they are applied separately before the container
+/// starts.
 pub fn optional(limits: &LinuxContainerResources) -> LinuxContainerResources {
     let mut unified = limits.unified.clone();
     unified.retain(|file, _| OPTIONAL.contains(&file.as_str()));
-    LinuxContainerResources {
+    let optional = LinuxContainerResources {
         hugepage_limits: limits.hugepage_limits.clone(),
+        memory_limit_in_bytes: limits.memory_limit_in_bytes,
+        memory_swap_limit_in_bytes: limits.memory_swap_limit_in_bytes,
         unified,
         ..LinuxContainerResources::default()
+    };
+    with_swap_limit(optional, limits)
+}
+
+/// Forbids swap if `update` has a memory limit but no swap limit, so that a container cannot exceed its
+/// memory limit by swapping. A `memory.swap.max` among the `current` limits stays in effect.
+pub fn with_swap_limit(
+    mut update: LinuxContainerResources,
+    current: &LinuxContainerResources,
+) -> LinuxContainerResources {
+    if update.memory_swap_limit_in_bytes == 0 {
+        update.memory_swap_limit_in_bytes = update.memory_limit_in_bytes;
     }
+    if let Some(bytes) = current.unified.get("memory.swap.max") {
+        update.unified.entry("memory.swap.max".into()).or_insert_with(|| bytes.clone());
+    }
+    update
 }
 
 /// Merges an update into a container's limits. Zero or empty fields keep their previous values. The OOM
@@ -109,6 +127,15 @@ mod tests {
             ..LinuxContainerResources::default()
         };
         assert_eq!((of_limits(&limits), optional(&limits)), (LinuxResources::default(), limits));
+    }
+
+    #[test]
+    fn a_memory_limit_forbids_swap_unless_swap_has_its_own() {
+        let limited = LinuxContainerResources { memory_limit_in_bytes: 4096, ..Default::default() };
+        assert_eq!(optional(&limited).memory_swap_limit_in_bytes, 4096);
+        let unified = [("memory.swap.max".to_string(), "9".to_string())].into();
+        let swapping = LinuxContainerResources { unified, ..Default::default() };
+        assert_eq!(with_swap_limit(limited, &swapping).unified, swapping.unified);
     }
 
     #[test]

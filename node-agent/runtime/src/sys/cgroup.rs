@@ -386,6 +386,12 @@ fn settings_unified(resources: &Resources) -> Vec<Setting> {
         let limit = resources.memory_limit_in_bytes;
         all.push(("memory", "memory.max".into(), if limit < 0 { "max".into() } else { limit.to_string() }));
     }
+    // The CRI's swap limit includes memory, as in v1. An entry in `unified` takes precedence.
+    let (memory, total) = (resources.memory_limit_in_bytes, resources.memory_swap_limit_in_bytes);
+    if memory != 0 && total != 0 && !resources.unified.contains_key("memory.swap.max") {
+        let swap = if total < 0 { "max".into() } else { total.saturating_sub(memory).max(0).to_string() };
+        all.push(("memory", "memory.swap.max".into(), swap));
+    }
     // Also limit huge page reservations, so that exceeding the limit makes `mmap` fail instead of killing the
     // process later.
     add_cpuset_and_hugetlb(&mut all, resources, ["max", "rsvd.max"]);
@@ -409,7 +415,14 @@ fn settings_per_controller(resources: &Resources) -> Vec<Setting> {
         all.push(("cpu", "cpu.cfs_quota_us".into(), resources.cpu_quota.to_string()));
     }
     if resources.memory_limit_in_bytes != 0 {
+        // The limit of memory plus swap may never be below the memory limit, so it is lifted for the change.
+        let has_total = resources.memory_swap_limit_in_bytes != 0;
+        let total = |bytes: i64| {
+            has_total.then(|| ("memory", "memory.memsw.limit_in_bytes".to_string(), bytes.to_string()))
+        };
+        all.extend(total(-1));
         all.push(("memory", "memory.limit_in_bytes".into(), resources.memory_limit_in_bytes.to_string()));
+        all.extend(total(resources.memory_swap_limit_in_bytes));
     }
     add_cpuset_and_hugetlb(&mut all, resources, ["limit_in_bytes", "rsvd.limit_in_bytes"]);
     // `pids.max` has the same name in v1 and v2, and no dedicated CRI field.
@@ -632,5 +645,19 @@ mod tests {
             named.join_named("/pod/c", pid).unwrap();
             assert_eq!(members(), Some(pid.to_string()));
         }
+    }
+
+    #[test]
+    fn the_swap_limit_follows_the_memory_limit() {
+        let resources =
+            Resources { memory_limit_in_bytes: 8, memory_swap_limit_in_bytes: 9, ..Resources::default() };
+        let writes = |all: Vec<Setting>| {
+            all.iter().map(|(_, file, value)| format!("{file}={value}")).collect::<Vec<_>>()
+        };
+        assert_eq!(writes(settings_unified(&resources)), ["memory.max=8", "memory.swap.max=1"]);
+        assert_eq!(
+            writes(settings_per_controller(&resources)),
+            ["memory.memsw.limit_in_bytes=-1", "memory.limit_in_bytes=8", "memory.memsw.limit_in_bytes=9"]
+        );
     }
 }
