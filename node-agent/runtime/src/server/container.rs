@@ -183,6 +183,9 @@ impl Runtime {
             namespaces.pid = NamespaceMode::Container as i32;
         }
         let sandbox_context = sandbox.sandbox_context(self, &namespaces, cgroup.clone())?;
+        if !spec::mounted_by_config(&config).contains("/etc/hosts") {
+            sandbox.copy_hosts()?;
+        }
         let rootfs = directory.join("rootfs");
         let apparmor = self.apparmor.prepare(&security)?;
         let selinux = self.selinux.labels(&security, &sandbox.record.lock().selinux_level)?;
@@ -412,7 +415,7 @@ impl Runtime {
 /// Relabels the pod's shared files, and the volumes that request relabeling, for a container with this label.
 fn relabel_mounts(config: &ContainerConfig, sandbox: &Sandbox, label: &Label) -> Result<()> {
     // A pod that uses the host's IPC has no `shm`.
-    let of_pod = ["hostname", "resolv.conf", "shm"].map(|name| sandbox.directory.join(name));
+    let of_pod = ["hostname", "hosts", "resolv.conf", "shm"].map(|name| sandbox.directory.join(name));
     for path in of_pod.iter().filter(|path| path.exists()) {
         relabel(path, &label.shared().to_string())?;
     }

@@ -4,7 +4,7 @@
 //! <root>/sandboxes/<id>/record.json       written last: the sandbox exists
 //!                      /config.pb         the original PodSandboxConfig
 //!                      /shim.json         the shim's configuration
-//!                      /hostname, /resolv.conf, /shm/
+//!                      /hostname, /hosts, /resolv.conf, /shm/
 //!                      /containers/<id>/record.json, config.pb      as above, for a container
 //!                                      /config.json                 the OCI specification
 //!                                      /state.json                  written by the shim at every change

@@ -56,11 +56,22 @@ pub struct Sandbox {
 
 impl Sandbox {
     /// Returns the writable files that the pod's containers share, and their mount paths.
-    pub(super) fn etc_files(&self) -> [(PathBuf, &'static str); 2] {
+    pub(super) fn etc_files(&self) -> [(PathBuf, &'static str); 3] {
         [
             (self.directory.join("hostname"), "/etc/hostname"),
             (self.directory.join("resolv.conf"), "/etc/resolv.conf"),
+            (self.directory.join("hosts"), "/etc/hosts"),
         ]
+    }
+
+    /// Copies the host's `/etc/hosts`, once, for containers that do not mount their own.
+    pub(super) fn copy_hosts(&self) -> Result<()> {
+        let path = self.directory.join("hosts");
+        if path.exists() {
+            return Ok(());
+        }
+        let owner = self.users()?.map_or(0, |users| users.ids.first);
+        write_etc_file(&path, &fs::read("/etc/hosts").unwrap_or_default(), owner)
     }
 
     fn options(&self) -> NamespaceOption {
@@ -537,14 +548,17 @@ fn write_etc_files(directory: &Path, config: &PodSandboxConfig, owner: u32) -> R
         None => fs::read_to_string("/etc/resolv.conf").unwrap_or_default(),
     };
     for (name, text) in [("hostname", format!("{}\n", hostname(config))), ("resolv.conf", resolv_conf)] {
-        let path = directory.join(name);
-        fs::write(&path, text).map_err(Error::file("writing", &path))?;
-        let readable = std::os::unix::fs::PermissionsExt::from_mode(0o644);
-        fs::set_permissions(&path, readable).map_err(Error::file("opening", &path))?;
-        let owner = Some(owner);
-        std::os::unix::fs::chown(&path, owner, owner).map_err(Error::file("changing the owner of", path))?;
+        write_etc_file(&directory.join(name), text.as_bytes(), owner)?;
     }
     Ok(())
+}
+
+fn write_etc_file(path: &Path, content: &[u8], owner: u32) -> Result<()> {
+    fs::write(path, content).map_err(Error::file("writing", path))?;
+    let readable = std::os::unix::fs::PermissionsExt::from_mode(0o644);
+    fs::set_permissions(path, readable).map_err(Error::file("opening", path))?;
+    std::os::unix::fs::chown(path, Some(owner), Some(owner))
+        .map_err(Error::file("changing the owner of", path))
 }
 
 fn resolv_conf(dns: &DnsConfig) -> String {

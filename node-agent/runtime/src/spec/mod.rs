@@ -66,7 +66,7 @@ pub struct SandboxContext {
     pub users: Option<Ids>,
     /// Directory mounted at `/dev/shm`.
     pub shm: PathBuf,
-    /// Files mounted at `/etc/hostname` and `/etc/resolv.conf`, unless the configuration mounts its own.
+    /// Files mounted in `/etc`, such as `resolv.conf`, unless the configuration mounts its own.
     pub etc_files: Vec<(PathBuf, &'static str)>,
     /// The hostname to set in the environment.
     pub hostname: String,
@@ -289,7 +289,7 @@ pub fn mode(number: i32) -> NamespaceMode {
 }
 
 /// Returns the mount destinations in a container's configuration.
-fn mounted_by_config(config: &ContainerConfig) -> BTreeSet<&str> {
+pub fn mounted_by_config(config: &ContainerConfig) -> BTreeSet<&str> {
     config.mounts.iter().map(|mount| mount.container_path.trim_end_matches('/')).collect()
 }
 

@@ -47,6 +47,8 @@ fn the_container_lifecycle_works_through_cri() {
         );
         assert_ne!(node.exec(&id, &["touch", "/data/new"]).await.1, 0, "the mount is read-only");
         assert_eq!(node.exec(&id, &["cat", "/etc/resolv.conf"]).await.0, "nameserver 10.96.0.10\n");
+        let hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
+        assert_eq!(node.exec(&id, &["cat", "/etc/hosts"]).await, (hosts, 0));
         let (processes, _) = node.exec(&id, &["ps", "-o", "pid,args"]).await;
         assert!(processes.contains("    1 sh -c"), "an own process namespace: {processes}");
         let missing =
