@@ -121,7 +121,7 @@ pub const STREAM_CONNECTIONS_MAX: usize = STREAM_TOKENS_MAX;
 /// client sends each write, such as a whole archive, as one message.
 pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 32 << 20;
 
-/// How long a client may take to open the streams of an exec or attach over SPDY.
+/// How long a client may take to open the streams of an exec, attach or forwarded connection over SPDY.
 pub const STREAM_CREATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum concurrent streams on a SPDY connection. Port forwarding uses two per forwarded connection.

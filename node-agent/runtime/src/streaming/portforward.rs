@@ -12,35 +12,58 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, SinkExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 use tokio_tungstenite::WebSocketStream;
 
 use super::Backend;
 use super::channels::{Protocol, close};
 use super::spdy::{self, Stream};
 use crate::error::{Error, Result};
-use crate::limits::{SPDY_STREAMS_MAX, STREAM_BATCH_BYTES_MAX, WEBSOCKET_OUTPUT_BYTES_MAX};
+use crate::limits::{
+    SPDY_STREAMS_MAX, STREAM_BATCH_BYTES_MAX, STREAM_CREATION_TIMEOUT, WEBSOCKET_OUTPUT_BYTES_MAX,
+};
 use crate::shim::client::Client;
 use crate::shim::protocol::Request;
+
+/// The streams that wait for their partner, with their deadlines, by request ID.
+type Halves = HashMap<String, (Stream, Instant)>;
 
 /// Serves one SPDY client until it disconnects.
 pub async fn serve(backend: &dyn Backend, sandbox: &str, io: impl AsyncRead + AsyncWrite + Send + 'static) {
     let Ok(shim) = backend.shim_of_sandbox(sandbox) else { return };
     let (mut incoming, driver) = spdy::connect(io);
     let work = async {
-        let mut halves: HashMap<String, Stream> = HashMap::new();
+        let mut halves = Halves::new();
         // A future yields `Some` if it has accepted a new stream.
         let mut running: FuturesUnordered<BoxFuture<'_, Option<Stream>>> = FuturesUnordered::new();
         loop {
+            let oldest = halves.iter().map(|(id, (_, deadline))| (*deadline, id)).min();
+            let oldest = oldest.map(|(deadline, id)| (deadline, id.clone()));
+            let expired = async move {
+                let (deadline, id) = oldest?;
+                tokio::time::sleep_until(deadline).await;
+                Some(id)
+            };
             tokio::select! {
                 stream = incoming.accept() => {
                     let Some(stream) = stream else { break };
                     running.push(accept_stream(stream, halves.len() < SPDY_STREAMS_MAX).boxed());
                 }
-                Some(greeted) = running.next() => {
-                    if let Some((data, error)) = greeted.and_then(|stream| pair(&mut halves, stream)) {
-                        running.push(forward(&shim, sandbox, data, error).map(|()| None).boxed());
+                Some(id) = expired => {
+                    if let Some((stream, _)) = halves.remove(&id) {
+                        running.push(abandon(stream, "timed out waiting for streams").boxed());
                     }
                 }
+                Some(greeted) = running.next() => match greeted.and_then(|stream| pair(&mut halves, stream)) {
+                    Some((one, other)) if is_data(&one) == is_data(&other) => {
+                        let why = "a stream of this type is already assigned to the request";
+                        running.extend([one, other].map(|stream| abandon(stream, why).boxed()));
+                    }
+                    Some((data, error)) => {
+                        running.push(forward(&shim, sandbox, data, error).map(|()| None).boxed());
+                    }
+                    None => {}
+                },
             }
         }
         while running.next().await.is_some() {}
@@ -123,10 +146,11 @@ fn refusal(port: impl std::fmt::Display, sandbox: &str, problem: &Error) -> Stri
     format!("error forwarding port {port} to pod sandbox {sandbox}: {}", problem.chain())
 }
 
-/// Accepts a data or error stream if there is capacity, and resets it otherwise.
+/// Accepts a data or error stream for a valid port if there is capacity, and resets it otherwise.
 async fn accept_stream(stream: Stream, has_room: bool) -> Option<Stream> {
     let is_known = matches!(stream.header("streamtype"), Some("data" | "error"));
-    if is_known && has_room {
+    let has_port = matches!(stream.header("port").map(str::parse::<u16>), Some(Ok(1..)));
+    if is_known && has_port && has_room {
         stream.accept().await;
         return Some(stream);
     }
@@ -136,14 +160,27 @@ async fn accept_stream(stream: Stream, has_room: bool) -> Option<Stream> {
 
 /// Registers one of the two streams of a forwarded connection. Returns the data and error streams once both
 /// have arrived.
-fn pair(halves: &mut HashMap<String, Stream>, stream: Stream) -> Option<(Stream, Stream)> {
-    let is_data = stream.header("streamtype") == Some("data");
+fn pair(halves: &mut Halves, stream: Stream) -> Option<(Stream, Stream)> {
+    let is_data = is_data(&stream);
     let id = stream.header("requestid").map_or_else(|| legacy_id(&stream, is_data), str::to_string);
-    let Some(other) = halves.remove(&id) else {
-        halves.insert(id, stream);
+    let Some((other, _)) = halves.remove(&id) else {
+        halves.insert(id, (stream, Instant::now() + STREAM_CREATION_TIMEOUT));
         return None;
     };
     Some(if is_data { (stream, other) } else { (other, stream) })
+}
+
+fn is_data(stream: &Stream) -> bool {
+    stream.header("streamtype") == Some("data")
+}
+
+/// Ends a stream that has no partner. An error stream gets the reason.
+async fn abandon(mut stream: Stream, why: &'static str) -> Option<Stream> {
+    if !is_data(&stream) {
+        stream.write(why.into()).await;
+    }
+    stream.finish().await;
+    None
 }
 
 /// Derives a request ID from the stream ID, for old clients that send no `requestID` header. With these
@@ -298,6 +335,30 @@ mod tests {
         let both = futures::future::join(server, async move { peer.read(1).await });
         let ((), received) = tokio::time::timeout(Duration::from_secs(20), both).await.unwrap();
         assert_eq!(received, [b'x'; 4096]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn streams_that_form_no_valid_pair_are_ended() {
+        let (near, far) = tokio::io::duplex(1 << 10);
+        let backend = OneShim(Client::new("pod", &PathBuf::from("/no-shim")));
+        tokio::spawn(async move { serve(&backend, "pod", far).await });
+        let mut peer = Peer { io: near, encoder: Encoder::default() };
+        let work = async {
+            for (stream, id) in [(1, "twice"), (3, "twice"), (5, "alone")] {
+                let fields = [("streamtype", "error"), ("port", "80"), ("requestid", id)];
+                let headers =
+                    peer.encoder.encode(&fields.map(|(name, value)| (name.to_string(), value.to_string())));
+                peer.send(Frame::SynStream { stream, fin: false, headers }).await;
+            }
+            assert!(peer.read(1).await.ends_with(b"already assigned to the request"));
+            assert_eq!(peer.read(5).await, b"timed out waiting for streams");
+            peer.connect(7, "0").await;
+            while !matches!(
+                Frame::read(&mut peer.io).await.unwrap(),
+                Some(Frame::RstStream { stream: 7, .. })
+            ) {}
+        };
+        tokio::time::timeout(STREAM_CREATION_TIMEOUT * 2, work).await.unwrap();
     }
 
     #[tokio::test]
