@@ -117,7 +117,7 @@ impl Node {
     /// Creates a PersistentVolume and a claim bound to it.
     async fn create_volume(&self, name: &str, more: Value) {
         let claim = json!({"metadata": {"name": name, "namespace": "default"},
-            "spec": {"volumeName": name}, "status": {"phase": "Bound"}});
+            "spec": {"volumeName": name}, "status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}});
         let claim: PersistentVolumeClaim = self.create(claim).await;
         let mut spec = json!({
             "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "mountOptions": ["noatime"],
@@ -274,7 +274,8 @@ async fn a_volume_that_grew_while_unused_is_expanded_before_its_pod_starts() {
     let Some(node) = Node::start(json!({"attachRequired": false})).await else { return };
     node.create_volume("disk", json!({})).await;
     let claims = node.client.namespaced::<PersistentVolumeClaim>("default");
-    let pending = json!({"status": {"allocatedResourceStatuses": {"storage": "NodeResizePending"}}});
+    let pending = json!({"status": {"capacity": {"storage": "512Mi"},
+        "allocatedResourceStatuses": {"storage": "NodeResizePending"}}});
     claims.merge_status("disk", &pending).await.unwrap();
     node.create_user("web", "disk").await;
     node.wait_running("web").await;
