@@ -3,7 +3,13 @@
 //! The values of a claim are filesystem statistics. If the volume has a project quota, they describe the volume
 //! alone. Otherwise they describe the whole disk. The usage of a volume in the pod's directory is that of its files.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io::{Seek, SeekFrom},
+    os::unix::fs::FileTypeExt,
+    path::PathBuf,
+    sync::Arc,
+};
 
 use client::volumes;
 use k8s_openapi::api::core::v1::{Pod, Volume};
@@ -106,7 +112,16 @@ fn is_in_pod_directory(volume: &Volume) -> bool {
 }
 
 fn read(place: &std::path::Path) -> Option<FilesystemStats> {
-    if std::fs::read_link(place).is_ok_and(|target| layout::is_csi_path(&target)) || !place.is_dir() {
+    if std::fs::read_link(place).is_ok_and(|target| layout::is_csi_path(&target)) {
+        return None;
+    }
+    let kind = std::fs::metadata(place).ok()?.file_type();
+    if kind.is_block_device() {
+        // Only the capacity of a raw device is known.
+        let size = std::fs::File::open(place).ok()?.seek(SeekFrom::End(0)).ok()?;
+        return Some(([0, i64::try_from(size).ok()?, 0], [0; 3]));
+    }
+    if !kind.is_dir() {
         return None;
     }
     let stat = rustix::fs::statvfs(place).ok()?;
