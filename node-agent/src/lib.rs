@@ -97,7 +97,7 @@ pub use gc::logs::LogRotation;
 pub use image_options::{ImageGc, ImagePulls, ImageVerificationPolicy};
 pub use log_archive::LogArchive;
 pub use node::neighbors::{Neighbor, Prober, TcpProber};
-pub use options::{MemorySwap, Options, ServerTls, SwapBehavior};
+pub use options::{MemorySwap, Options, ServerTls, ShutdownPeriod, SwapBehavior};
 pub use plugin::AgentPlugin;
 pub use server::{LocalListener, StreamHandler};
 pub use shared::{HealthCheck, Isolate, WriteMetrics};

@@ -130,6 +130,8 @@ pub struct Options {
     pub shutdown_grace_period: Duration,
     /// The final part of `shutdown_grace_period`, reserved for critical pods.
     pub shutdown_grace_period_critical_pods: Duration,
+    /// Shutdown periods by pod priority. If not empty, they replace `shutdown_grace_period`.
+    pub shutdown_grace_period_by_pod_priority: Vec<ShutdownPeriod>,
     /// Directory of static pod manifests. Default: `manifests` in `root_dir`.
     pub static_pod_path: Option<PathBuf>,
     /// The API's validation of pods, for static pods. Without it, only their names and references are checked.
@@ -188,6 +190,16 @@ pub struct ServerTls {
     pub client_ca: PathBuf,
 }
 
+/// The time that a range of pod priorities gets during a node shutdown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+pub struct ShutdownPeriod {
+    /// The lowest priority of the range.
+    pub priority: i32,
+    /// Seconds for the pods to terminate and for their volumes to be unmounted.
+    pub shutdown_grace_period_seconds: u32,
+}
+
 impl Default for Options {
     fn default() -> Self {
         Self {
@@ -236,6 +248,7 @@ impl Default for Options {
             image_credential_provider_bin_dir: None,
             shutdown_grace_period: Duration::ZERO,
             shutdown_grace_period_critical_pods: Duration::ZERO,
+            shutdown_grace_period_by_pod_priority: Vec::new(),
             static_pod_path: None,
             validate_static_pod: None,
             seccomp_default: false,

@@ -269,6 +269,8 @@ pub struct Options {
     pub shutdown_grace_period_seconds: u64,
     /// The earlier form of `shutdownGracePeriodCriticalPods`. Either of the newer settings overrides it.
     pub shutdown_grace_period_critical_pods_seconds: u64,
+    /// Shutdown periods by pod priority. If not empty, they replace `shutdownGracePeriod`.
+    pub shutdown_grace_period_by_pod_priority: Vec<node_agent::ShutdownPeriod>,
 }
 
 impl Default for Options {
@@ -364,6 +366,7 @@ impl Default for Options {
             shutdown_grace_period_critical_pods: None,
             shutdown_grace_period_seconds: 40,
             shutdown_grace_period_critical_pods_seconds: 10,
+            shutdown_grace_period_by_pod_priority: Vec::new(),
         }
     }
 }
@@ -569,6 +572,7 @@ impl Options {
             memory_swap: self.memory_swap,
             image_credential_provider_config: self.image_credential_provider_config.clone(),
             image_credential_provider_bin_dir: self.image_credential_provider_bin_dir.clone(),
+            shutdown_grace_period_by_pod_priority: self.shutdown_grace_period_by_pod_priority.clone(),
             cgroup_root: format!("/kontiki-{}/pods", self.instance()),
             // `validate` reports the error. Cleaning up must work with invalid settings too.
             ..self.kubelet_settings().unwrap_or_default()

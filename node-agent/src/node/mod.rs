@@ -8,8 +8,10 @@
 //! | [`lease`] | the heartbeat |
 //! | [`neighbors`] | probes of a few other nodes |
 //! | [`shutdown`] | graceful node shutdown |
+//! | `last_shutdown` | the times of the last graceful shutdown |
 
 pub(crate) mod cloud;
+pub(crate) mod last_shutdown;
 pub mod lease;
 pub mod neighbors;
 pub mod register;

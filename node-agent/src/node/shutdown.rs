@@ -8,7 +8,7 @@
 
 use std::{fs, io, path::Path, process::Stdio, sync::Arc, time::Duration};
 
-use client::Informer;
+use client::{Informer, events::EventType};
 use k8s_openapi::api::core::v1::Pod;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use tokio::{
@@ -20,8 +20,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::last_shutdown::LastShutdown;
 use crate::{
-    limits,
+    Options, limits,
     pod::{plan::Stop, supervisor::StopRequest},
     shared::Shared,
     spec,
@@ -42,7 +43,7 @@ pub async fn run(
     orders: mpsc::Sender<StopRequest>,
     shutdown: CancellationToken,
 ) {
-    let period = shared.options.shutdown_grace_period;
+    let period = total_period(&shared.options);
     if period.is_zero() || !Path::new("/run/systemd/system").exists() {
         return shutdown.cancelled().await;
     }
@@ -53,8 +54,7 @@ pub async fn run(
                 // Dropping `_lock` releases the inhibitor and lets the shutdown proceed.
                 Ok((_lock, period)) => {
                     info!("graceful node shutdown: terminating pods");
-                    shared.shutting_down.send_replace(true);
-                    stop_all(&shared, &pods, &orders, period).await;
+                    Box::pin(shut_down(&shared, &pods, &orders, period)).await;
                 }
                 Err(_) if has_warned => {}
                 Err(e) => {
@@ -64,7 +64,10 @@ pub async fn run(
             }
             tokio::time::sleep(limits::SHUTDOWN_RECHECK).await;
             // If the agent is still running, the shutdown was canceled.
-            shared.shutting_down.send_if_modified(std::mem::take);
+            if shared.shutting_down.send_if_modified(std::mem::take) {
+                let message = "Shutdown manager detected shutdown cancellation";
+                shared.node_event(EventType::Normal, "NodeShutdown", message);
+            }
         }
     };
     shutdown.run_until_cancelled(work).await;
@@ -156,21 +159,68 @@ async fn delay_max() -> io::Result<Duration> {
         .ok_or_else(|| io::Error::other("cannot read InhibitDelayMaxUSec from systemd"))
 }
 
-/// Stops regular pods, then critical pods, each group within its share of the grace period.
-async fn stop_all(
+/// Returns the time that all priority groups together ask for.
+fn total_period(options: &Options) -> Duration {
+    match options.shutdown_grace_period_by_pod_priority.as_slice() {
+        [] => options.shutdown_grace_period,
+        groups => {
+            Duration::from_secs(groups.iter().map(|g| u64::from(g.shutdown_grace_period_seconds)).sum())
+        }
+    }
+}
+
+/// Returns the lowest priority of each group and its share of `granted`, in ascending order of priority.
+fn periods(options: &Options, granted: Duration) -> Vec<(i32, Duration)> {
+    let configured = &options.shutdown_grace_period_by_pod_priority;
+    if configured.is_empty() {
+        let last = options.shutdown_grace_period_critical_pods.min(granted);
+        // If the share for critical pods equals the entire shutdown grace period, reduce it to a quarter so
+        // that regular pods also have time to stop.
+        let last = if last == granted { last / 4 } else { last };
+        return vec![(0, granted - last), (limits::PRIORITY_SYSTEM, last)];
+    }
+    let total_s = u32::try_from(total_period(options).as_secs()).unwrap_or(u32::MAX).max(1);
+    let share = |seconds: u32| granted.saturating_mul(seconds) / total_s;
+    let mut periods: Vec<_> =
+        configured.iter().map(|group| (group.priority, share(group.shutdown_grace_period_seconds))).collect();
+    periods.sort_unstable();
+    periods
+}
+
+/// Returns the index of a pod's group: the last one whose priority the pod reaches, or else the first.
+fn group_of(periods: &[(i32, Duration)], pod: &Pod) -> usize {
+    let priority = spec::of(pod).priority.unwrap_or(0);
+    periods.iter().rposition(|(lowest, _)| *lowest <= priority).unwrap_or(0)
+}
+
+/// Announces the shutdown, and terminates all pods within `period`.
+pub(crate) async fn shut_down(
     shared: &Shared,
     pods: &Informer<Pod>,
     orders: &mpsc::Sender<StopRequest>,
     period: Duration,
 ) {
-    let last = shared.options.shutdown_grace_period_critical_pods.min(period);
-    // If the share for critical pods equals the entire shutdown grace period, reduce it to a quarter so that
-    // regular pods also have time to stop.
-    let last = if last == period { last / 4 } else { last };
+    shared.shutting_down.send_replace(true);
+    shared.node_event(EventType::Normal, "NodeShutdown", "Shutdown manager detected shutdown event");
+    let start_s = shared.clock.now().as_second();
+    LastShutdown { start_s, end_s: 0 }.save(&shared.options);
+    stop_all(shared, pods, orders, &periods(&shared.options, period)).await;
+    LastShutdown { start_s, end_s: shared.clock.now().as_second() }.save(&shared.options);
+}
+
+/// Stops one priority group after the other, each within its period.
+async fn stop_all(
+    shared: &Shared,
+    pods: &Informer<Pod>,
+    orders: &mpsc::Sender<StopRequest>,
+    periods: &[(i32, Duration)],
+) {
     let statics = shared.statics.read().values().cloned().collect::<Vec<_>>();
-    let all = pods.list().into_iter().chain(statics).filter(|pod| shared.allocations.holds(spec::uid(pod)));
-    let (critical, ordinary): (Vec<_>, Vec<_>) = all.partition(|pod| spec::is_critical(pod));
-    for (group, time) in [(&ordinary, period - last), (&critical, last)] {
+    let is_active = |pod: &Pod| shared.allocations.holds(spec::uid(pod));
+    let all: Vec<Arc<Pod>> = pods.list().into_iter().chain(statics).filter(|pod| is_active(pod)).collect();
+    for (index, &(_, time)) in periods.iter().enumerate() {
+        let group: Vec<Arc<Pod>> =
+            all.iter().filter(|pod| group_of(periods, pod) == index).cloned().collect();
         let delay = (time / 10).min(limits::SHUTDOWN_ENDPOINTS_DELAY_MAX);
         let stop = Stop {
             is_disruption: true,
@@ -181,7 +231,7 @@ async fn stop_all(
             ..Stop::new("Terminated", "Pod was terminated in response to imminent node shutdown.")
         };
         let deadline = Instant::now() + time;
-        for pod in group {
+        for pod in &group {
             let order = StopRequest { uid: spec::uid(pod).to_owned(), stop: stop.clone() };
             if orders.send(order).await.is_err() {
                 return;
@@ -189,29 +239,62 @@ async fn stop_all(
         }
         // Wait even if there are no pods, so that load balancer addresses can move to other nodes.
         tokio::time::sleep(delay).await;
-        _ = tokio::time::timeout_at(deadline, terminated(shared, group)).await;
+        // A later group may contain the CSI driver that has to unmount this group's volumes.
+        let is_left = |pod: &Pod| is_active(pod) || shared.has_volumes(spec::uid(pod));
+        _ = tokio::time::timeout_at(deadline, wait_while_any(&group, is_left)).await;
     }
     // Controllers replace a pod only after its final status is written.
     let reported = async {
-        for group in [ordinary, critical] {
-            terminated(shared, &group).await;
-            for pod in &group {
-                shared.reporter.flushed(spec::uid(pod)).await;
-            }
+        wait_while_any(&all, is_active).await;
+        for pod in &all {
+            shared.reporter.flushed(spec::uid(pod)).await;
         }
     };
     _ = tokio::time::timeout(limits::SHUTDOWN_STATUS_TIMEOUT, reported).await;
 }
 
-async fn terminated(shared: &Shared, pods: &[Arc<Pod>]) {
-    while pods.iter().any(|pod| shared.allocations.holds(spec::uid(pod))) {
+async fn wait_while_any(pods: &[Arc<Pod>], is_left: impl Fn(&Pod) -> bool) {
+    while pods.iter().any(|pod| is_left(pod)) {
         tokio::time::sleep(limits::SHUTDOWN_POLL).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::announces_shutdown;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_gets_the_period_of_its_priority() {
+        let two = Options {
+            shutdown_grace_period: Duration::from_secs(40),
+            shutdown_grace_period_critical_pods: Duration::from_secs(10),
+            ..Options::default()
+        };
+        let groups = [(1_000, 20), (10, 60), (100_000, 10)]
+            .map(|(priority, seconds)| json!({"priority": priority, "shutdownGracePeriodSeconds": seconds}));
+        let shutdown_grace_period_by_pod_priority = serde_json::from_value(json!(groups)).unwrap();
+        let three = Options { shutdown_grace_period_by_pod_priority, ..two.clone() };
+        assert_eq!([&two, &three].map(|options| total_period(options).as_secs()), [40, 90]);
+        for (options, granted_s, priority, expected) in [
+            (&two, 40, None, (0, 30)),
+            (&two, 40, Some(-1), (0, 30)),
+            (&two, 40, Some(limits::PRIORITY_SYSTEM), (1, 10)),
+            (&two, 8, Some(limits::PRIORITY_SYSTEM), (1, 2)),
+            (&three, 90, None, (0, 60)),
+            (&three, 90, Some(999), (0, 60)),
+            (&three, 90, Some(1_000), (1, 20)),
+            (&three, 90, Some(i32::MAX), (2, 10)),
+            (&three, 45, Some(1_000), (1, 10)),
+        ] {
+            let metadata = json!({"annotations": {"kubernetes.io/config.source": "file"}});
+            let pod = json!({"metadata": metadata, "spec": {"priority": priority, "containers": []}});
+            let periods = periods(options, Duration::from_secs(granted_s));
+            let index = group_of(&periods, &serde_json::from_value(pod).unwrap());
+            assert_eq!((index, periods[index].1.as_secs()), expected, "{priority:?} of {periods:?}");
+        }
+    }
 
     #[test]
     fn a_canceled_shutdown_is_ignored() {

@@ -61,6 +61,13 @@ pub async fn of_agent(shared: &Shared, pods: &Informer<Pod>) -> String {
         pods.list().into_iter().map(|pod| (spec::uid(&pod).to_owned(), spec::namespace(&pod).to_owned()));
     volumes(&mut page, &shared.csi.usages(), &names.collect());
     volumes_by_plugin(&mut page, &pods.list(), &sandboxes);
+    let last = crate::node::last_shutdown::LastShutdown::load(&shared.options);
+    for (name, help, at_s) in [
+        ("kubelet_graceful_shutdown_start_time_seconds", "When the last node shutdown began.", last.start_s),
+        ("kubelet_graceful_shutdown_end_time_seconds", "When the last node shutdown ended.", last.end_s),
+    ] {
+        page.family(name, Kind::Gauge, help).value(&[], at_s as f64);
+    }
     shared.measurements.write(&mut page);
     page.end() + &of_parts(shared, "")
 }

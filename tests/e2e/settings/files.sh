@@ -70,7 +70,8 @@ settings agent agent.json <<END
 	"registryBurst": 10, "imagePullCredentialsVerificationPolicy": "NeverVerifyAllowlistedImages",
 	"preloadedImagesVerificationAllowlist": ["docker.io/*"], "containerLogMaxSize": "1Mi", "containerLogMaxFiles": 2,
 	"imageCredentialProviderBinDir": "providers", "shutdownGracePeriodSeconds": 0,
-	"shutdownGracePeriodCriticalPodsSeconds": 0
+	"shutdownGracePeriodCriticalPodsSeconds": 0,
+	"shutdownGracePeriodByPodPriority": [{"priority": 0, "shutdownGracePeriodSeconds": 0}]
 }
 END
 mkdir static providers

@@ -11,6 +11,8 @@ mod resize;
 mod resource_slices;
 mod restart;
 mod rules;
+#[cfg(target_os = "linux")]
+mod shutdown;
 mod start;
 mod statics;
 mod status;
