@@ -163,7 +163,7 @@ pub const REFERENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request for logs or a stream waits for the initial list of the node's pods.
 pub const POD_LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long admission waits for the Node's current labels. On timeout, the pod is admitted.
+/// How long admission waits for the Node's current state. On timeout, it uses the cached Node.
 pub const ADMISSION_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Minimum interval between token refreshes, and the retry delay after a failed refresh.

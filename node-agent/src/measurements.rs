@@ -82,6 +82,13 @@ pub const IMAGES_COLLECTED: Metric = Metric {
     labels: &["reason"],
     buckets: &[],
 };
+/// Pods that were preempted for a critical pod, by resource.
+pub const PREEMPTIONS: Metric = Metric {
+    name: "kubelet_preemptions",
+    help: "Pods that were preempted for a critical pod.",
+    labels: &["preemption_signal"],
+    buckets: &[],
+};
 const RUNTIME_CALLS: Metric = Metric {
     name: "kubelet_runtime_operations_total",
     help: "Calls to the container runtime.",

@@ -10,7 +10,6 @@ use k8s_openapi::{
 
 use crate::{
     cri::v1::LinuxContainerResources,
-    pod::allocation::Amount,
     spec::{self, request},
 };
 
@@ -135,15 +134,6 @@ pub fn huge_pages(pod: &Pod) -> BTreeMap<String, i64> {
         .filter(|name| name.starts_with(HUGE_PAGES))
         .map(|name| (name.clone(), pod_request(pod, name).units()));
     desired.filter(|(_, bytes)| *bytes > 0).collect()
-}
-
-/// Returns a pod's total resource requests.
-pub fn requested(pod: &Pod) -> Amount {
-    Amount {
-        cpu_millis: pod_request(pod, "cpu").millis(),
-        memory_bytes: pod_request(pod, "memory").units(),
-        pods: 1,
-    }
 }
 
 /// Returns a pod's effective requests and limits, including its overhead.
@@ -278,7 +268,7 @@ mod tests {
     use k8s_openapi::api::core::v1::Pod;
     use serde_json::{Value, json};
 
-    use super::{Qos, cgroup_parent, of_container, of_pod, qos, requested, spec};
+    use super::{Qos, cgroup_parent, of_container, of_pod, pod_request, qos, spec};
 
     fn pod(resources: Value) -> Pod {
         serde_json::from_value(json!({
@@ -341,7 +331,10 @@ mod tests {
         }}))
         .unwrap();
         assert_eq!(qos(&pod), Qos::Guaranteed);
-        assert_eq!((requested(&pod).cpu_millis, requested(&pod).memory_bytes), (2_000, 1_040 << 20));
+        assert_eq!(
+            (pod_request(&pod, "cpu").millis(), pod_request(&pod, "memory").units()),
+            (2_000, 1_040 << 20)
+        );
         assert_eq!((of_pod(&pod).cpu_quota, of_pod(&pod).memory_limit_in_bytes), (200_000, 1_040 << 20));
         let (own, overhead) = super::split_overhead(&pod);
         assert_eq!(

@@ -151,6 +151,21 @@ impl Shared {
         self.recorder.event(&node, kind, reason, message);
     }
 
+    /// Returns the cached Node or, while it is unknown, a Node with the configured labels.
+    pub fn cached_node(&self) -> Arc<Node> {
+        self.own_node.by_name(&self.options.node_name).unwrap_or_else(|| {
+            let mut node = Node::default();
+            node.metadata.name = Some(self.options.node_name.clone());
+            node.metadata.labels = Some(crate::node::status::labels(&self.options, &self.facts));
+            Arc::new(node)
+        })
+    }
+
+    /// Whether a pod has volumes that have not been torn down.
+    pub fn has_volumes(&self, uid: &str) -> bool {
+        crate::volume::any_left(&self.options.pod_dir(uid))
+    }
+
     /// Releases a terminated pod's node resources.
     pub fn release(&self, uid: &str) {
         self.devices.release(uid);

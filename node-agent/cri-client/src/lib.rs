@@ -83,6 +83,10 @@ pub trait Runtime: Send + Sync + 'static {
     async fn status(&self) -> Result<v1::RuntimeStatus>;
     /// Lists the runtime handlers and their features.
     async fn handlers(&self) -> Result<Vec<v1::RuntimeHandler>>;
+    /// Returns the features that do not depend on the handler. By default, all are supported.
+    async fn features(&self) -> Result<v1::RuntimeFeatures> {
+        Ok(v1::RuntimeFeatures { supplemental_groups_policy: true })
+    }
     /// Sets the node's pod CIDR.
     async fn update_pod_cidr(&self, cidr: &str) -> Result<()>;
 

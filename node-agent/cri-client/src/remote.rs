@@ -110,6 +110,12 @@ impl Runtime for Remote {
         Ok(response.runtime_handlers)
     }
 
+    async fn features(&self) -> Result<v1::RuntimeFeatures> {
+        let response =
+            with_default_timeout(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
+        Ok(response.features.unwrap_or_default())
+    }
+
     async fn update_pod_cidr(&self, cidr: &str) -> Result<()> {
         let network_config = Some(v1::NetworkConfig { pod_cidr: cidr.into() });
         let runtime_config = Some(v1::RuntimeConfig { network_config });

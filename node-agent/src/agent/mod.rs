@@ -235,6 +235,7 @@ impl Agent {
         let (devices, device_plugins) = device::Plugins::load(&self.options);
         let shared = Arc::new(Shared {
             allocations: Allocations::new(Shared::capacity(&self.options, &facts))
+                .with_disk(self.options.allocatable_disk_bytes(&facts))
                 .with_huge_pages(&facts.huge_pages)
                 .without_port(self.options.server_addr.port()),
             facts,

@@ -36,6 +36,7 @@ calls! {
     "version": version() -> v1::VersionResponse;
     "status": status() -> v1::RuntimeStatus;
     "status": handlers() -> Vec<v1::RuntimeHandler>;
+    "status": features() -> v1::RuntimeFeatures;
     "update_runtime_config": update_pod_cidr(cidr: &str) -> ();
     "run_podsandbox": run_sandbox(config: v1::PodSandboxConfig, handler: &str) -> String;
     "stop_podsandbox": stop_sandbox(id: &str) -> ();

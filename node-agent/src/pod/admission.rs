@@ -1,13 +1,14 @@
 //! Pod admission on the node.
 //!
 //! Rejects pods whose requirements the node cannot enforce, or that would alter the node itself. Reasons and
-//! messages match upstream.
+//! messages match upstream. [`super::fit`] decides whether there is room for a pod.
 
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Pod, Taint};
 
 use super::{
+    fit::Shortage,
     resources::{self, Qos},
     security,
 };
@@ -18,6 +19,8 @@ use crate::{spec, sys::Pressure};
 pub struct Node<'a> {
     /// Whether the kernel supports AppArmor.
     pub apparmor: bool,
+    /// Whether the runtime is known to support `supplementalGroupsPolicy: Strict`.
+    pub strict_groups: bool,
     /// Allowed unsafe sysctls. A trailing `*` matches any suffix.
     pub sysctls: &'a [String],
     /// Whether the machine is shutting down.
@@ -26,24 +29,80 @@ pub struct Node<'a> {
     pub pressure: &'a BTreeSet<Pressure>,
 }
 
-/// The reason a pod was rejected.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rejection {
-    /// The value for `status.reason`.
-    pub reason: String,
-    /// The value for `status.message`.
-    pub message: String,
+/// Why a pod is rejected, or its resize deferred.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum Rejection {
+    #[error("The node had condition: [{}]. ", .0.join(" "))]
+    Pressure(Vec<&'static str>),
+    #[error("forbidden sysctl: {0:?} {1}")]
+    Sysctl(String, &'static str),
+    #[error("Failed to admit pod as the `kubernetes.io/os` label doesn't match node label")]
+    OsLabel,
+    #[error("Failed to admit pod as the OS field doesn't match node OS")]
+    Os,
+    #[error("SupplementalGroupsPolicy=Strict is not supported in this node")]
+    StrictGroups,
+    #[error("Cannot enforce AppArmor: AppArmor is not enabled on the host")]
+    AppArmor,
+    #[error("Pod was rejected as the node is shutting down.")]
+    Shutdown,
+    #[error("Allocate failed due to {0}, which is unexpected")]
+    Allocation(String),
+    #[error("{0}")]
+    Shortage(Shortage),
+    #[error("Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector")]
+    NodeAffinity,
+    #[error("Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports")]
+    NodePorts,
+    #[error("Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate")]
+    Taint,
+    #[error("preemption: no set of running pods found to reclaim resources: {0}")]
+    NoVictims(Shortage),
 }
 
 impl Rejection {
-    fn new(reason: &str, message: impl Into<String>) -> Self {
-        Self { reason: reason.to_owned(), message: message.into() }
-    }
-
     /// Creates the rejection for a failure to allocate resources that the scheduler considered available.
     pub fn unexpected(error: impl std::error::Error) -> Self {
-        let why = client::error::chain(&error);
-        Self::new("UnexpectedAdmissionError", format!("Allocate failed due to {why}, which is unexpected"))
+        Self::Allocation(client::error::chain(&error))
+    }
+
+    /// Returns the value for `status.reason`.
+    pub fn reason(&self) -> String {
+        let reason = match self {
+            Self::Pressure(_) => "Evicted",
+            Self::Sysctl(..) => "SysctlForbidden",
+            Self::OsLabel => "PodOSSelectorNodeLabelDoesNotMatch",
+            Self::Os => "PodOSNotSupported",
+            Self::StrictGroups => "SupplementalGroupsPolicyNotSupported",
+            Self::AppArmor => "AppArmor",
+            Self::Shutdown => "NodeShutdown",
+            Self::Allocation(_) | Self::NoVictims(_) => "UnexpectedAdmissionError",
+            Self::Shortage(shortage) => return format!("OutOf{}", shortage.resource),
+            Self::NodeAffinity => "NodeAffinity",
+            Self::NodePorts => "NodePorts",
+            Self::Taint => "TaintToleration",
+        };
+        reason.to_owned()
+    }
+
+    /// Whether the rejection must be confirmed with the current Node and runtime. The agent's Node cache may
+    /// lag behind the scheduler's, and the runtime's features are not cached.
+    pub fn needs_confirmation(&self) -> bool {
+        match self {
+            Self::NodeAffinity | Self::Taint | Self::StrictGroups => true,
+            Self::Shortage(shortage) | Self::NoVictims(shortage) => {
+                resources::is_extended(&shortage.resource)
+            }
+            Self::Pressure(_)
+            | Self::Sysctl(..)
+            | Self::OsLabel
+            | Self::Os
+            | Self::AppArmor
+            | Self::Shutdown
+            | Self::Allocation(_)
+            | Self::NodePorts => false,
+        }
     }
 }
 
@@ -65,41 +124,27 @@ const SAFE: [&str; 14] = [
     "net.ipv4.tcp_notsent_lowat",
 ];
 
-/// Admits or rejects a pod.
+/// Runs the checks that do not depend on other pods, in the kubelet's order.
 pub fn check_pod(pod: &Pod, node: Node<'_>) -> Result<(), Rejection> {
     let spec = spec::of(pod);
-    if spec.os.as_ref().is_some_and(|os| os.name != "linux") {
-        let message = "Failed to admit pod as the OS field doesn't match node OS";
-        return Err(Rejection::new("PodOSNotSupported", message));
-    }
-    if node.shutting_down {
-        return Err(Rejection::new("NodeShutdown", "Pod was rejected as the node is shutting down."));
-    }
     if is_blocked_by_pressure(pod, node.pressure) {
-        let conditions: Vec<&str> = node.pressure.iter().map(|pressure| pressure.condition()).collect();
-        let message = format!("The node had condition: [{}]. ", conditions.join(" "));
-        return Err(Rejection::new("Evicted", message));
-    }
-    if !node.apparmor && needs_apparmor(pod) {
-        let message = "Cannot enforce AppArmor: AppArmor is not enabled on the host";
-        return Err(Rejection::new("AppArmor", message));
+        return Err(Rejection::Pressure(node.pressure.iter().map(|pressure| pressure.condition()).collect()));
     }
     let (host_network, host_ipc) = (spec::host_network(pod), spec.host_ipc.unwrap_or(false));
-    let sysctls = spec.security_context.iter().flat_map(|context| context.sysctls.iter().flatten());
-    for sysctl in sysctls {
+    let context = spec.security_context.as_ref();
+    for sysctl in context.into_iter().flat_map(|context| context.sysctls.iter().flatten()) {
         check_sysctl(&api::names::sysctl_name(&sysctl.name), node.sysctls, host_network, host_ipc)?;
     }
-    Ok(())
-}
-
-/// Whether a node satisfies the node selector and the required node affinity of a pod.
-pub fn matches_node(pod: &Pod, name: &str, labels: &client::labels::Labels) -> bool {
-    let spec = spec::of(pod);
-    let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
-    let required =
-        affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
-    spec.node_selector.iter().flatten().all(|(key, value)| labels.get(key) == Some(value))
-        && required.is_none_or(|selector| client::nodes::selects(selector, name, labels))
+    let os_label = spec::labels(&pod.metadata).get("kubernetes.io/os");
+    let groups_policy = context.and_then(|context| context.supplemental_groups_policy.as_deref());
+    let checks = [
+        (os_label.is_some_and(|os| os != "linux"), Rejection::OsLabel),
+        (spec.os.as_ref().is_some_and(|os| os.name != "linux"), Rejection::Os),
+        (groups_policy == Some("Strict") && !node.strict_groups, Rejection::StrictGroups),
+        (!node.apparmor && needs_apparmor(pod), Rejection::AppArmor),
+        (node.shutting_down, Rejection::Shutdown),
+    ];
+    checks.into_iter().find(|(fails, _)| *fails).map_or(Ok(()), |(_, rejection)| Err(rejection))
 }
 
 /// Whether node pressure prevents admitting a pod. Memory pressure alone rejects only BestEffort pods that do
@@ -122,7 +167,7 @@ fn needs_apparmor(pod: &Pod) -> bool {
 }
 
 fn check_sysctl(name: &str, allowed: &[String], host_network: bool, host_ipc: bool) -> Result<(), Rejection> {
-    let forbidden = |why| Err(Rejection::new("SysctlForbidden", format!("forbidden sysctl: {name:?} {why}")));
+    let forbidden = |why| Err(Rejection::Sysctl(name.to_owned(), why));
     let matches = |pattern: &String| match pattern.strip_suffix('*') {
         Some(prefix) => name.starts_with(&api::names::sysctl_name(prefix)),
         None => name == api::names::sysctl_name(pattern),
@@ -146,8 +191,14 @@ mod tests {
     fn refused(spec: Value, apparmor: bool) -> Option<(String, String)> {
         let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
         let sysctls = &["kernel/msg*".into()];
-        let node = Node { apparmor, sysctls, shutting_down: false, pressure: &BTreeSet::new() };
-        check_pod(&pod, node).err().map(|r| (r.reason, r.message))
+        let node = Node {
+            apparmor,
+            strict_groups: false,
+            sysctls,
+            shutting_down: false,
+            pressure: &BTreeSet::new(),
+        };
+        check_pod(&pod, node).err().map(|r| (r.reason(), r.to_string()))
     }
 
     #[test]
@@ -193,10 +244,35 @@ mod tests {
             let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
             let takes = |pressure: Pressure| {
                 let pressure = &[pressure].into();
-                check_pod(&pod, Node { apparmor: false, sysctls: &[], shutting_down: false, pressure })
-                    .is_ok()
+                check_pod(
+                    &pod,
+                    Node {
+                        apparmor: false,
+                        strict_groups: false,
+                        sysctls: &[],
+                        shutting_down: false,
+                        pressure,
+                    },
+                )
+                .is_ok()
             };
             assert_eq!((takes(Pressure::Memory), takes(Pressure::Disk)), (memory, disk), "{spec}");
+        }
+    }
+
+    #[test]
+    fn a_pod_is_rejected_for_another_os_or_an_unsupported_groups_policy() {
+        for (os, policy, strict_groups, expected) in [
+            ("linux", "Merge", false, Ok(())),
+            ("linux", "Strict", true, Ok(())),
+            ("linux", "Strict", false, Err(Rejection::StrictGroups)),
+            ("windows", "Strict", false, Err(Rejection::OsLabel)),
+        ] {
+            let pod = json!({"metadata": {"labels": {"kubernetes.io/os": os}},
+                "spec": {"containers": [], "securityContext": {"supplementalGroupsPolicy": policy}}});
+            let pressure = &BTreeSet::new();
+            let node = Node { apparmor: false, strict_groups, sysctls: &[], shutting_down: false, pressure };
+            assert_eq!(check_pod(&serde_json::from_value(pod).unwrap(), node), expected);
         }
     }
 

@@ -1,22 +1,28 @@
-//! Tracks the CPU, memory and host ports allocated to pods.
+//! Tracks the resources and host ports allocated to pods.
 //!
 //! A resize can request more than the node has available. The pod then keeps running with its current
 //! allocation. Allocations are checkpointed in the pod's directory, so that a restarted agent does not
 //! mistake desired resources for allocated ones.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     fs, io,
     path::Path,
     sync::Arc,
 };
 
-use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod, ResourceRequirements};
+use k8s_openapi::api::core::v1::{Container, Node, Pod, ResourceRequirements};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::resources;
+use super::{
+    admission::Rejection,
+    fit::{Footprint, HostPort, Quantities, Room},
+    preemption::Victims,
+    resources::{self, Qos},
+};
 use crate::spec;
 
 /// The key for pod-level resources in maps keyed by container name or ID. Never a valid name or ID.
@@ -100,213 +106,201 @@ pub struct Amount {
     pub pods: i64,
 }
 
-impl Amount {
-    /// Pairs each quantity with its resource name.
-    fn rows(self) -> [(&'static str, i64); 3] {
-        [("cpu", self.cpu_millis), ("memory", self.memory_bytes), ("pods", self.pods)]
-    }
-}
-
-/// A resource request that the node cannot satisfy.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shortage {
-    /// The insufficient resource: `cpu`, `memory`, `pods` or a huge page size.
-    pub resource: String,
-    requested: i64,
-    used: i64,
-    capacity: i64,
-}
-
-impl Shortage {
-    /// Whether the request exceeds the node's total capacity.
-    pub fn is_infeasible(&self) -> bool {
-        self.requested > self.capacity
-    }
-
-    /// Returns upstream's message for this shortage.
-    pub fn message(&self) -> String {
-        let Self { resource, requested, used, capacity } = self;
-        if self.is_infeasible() {
-            return format!(
-                "Node didn't have enough capacity: {resource}, requested: {requested}, capacity: {capacity}"
-            );
-        }
-        format!(
-            "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}"
-        )
-    }
-}
-
-/// The reason a new pod does not fit on the node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    /// A requested host port is in use.
-    Ports,
-    /// A resource is insufficient.
-    Shortage(Shortage),
-}
-
-impl Refusal {
-    /// Returns the value for `status.reason`.
-    pub fn reason(&self) -> String {
-        match self {
-            Self::Ports => "NodePorts".into(),
-            Self::Shortage(shortage) => format!("OutOf{}", shortage.resource),
-        }
-    }
-
-    /// Returns upstream's rejection message.
-    pub fn message(&self) -> String {
-        match self {
-            Self::Ports => {
-                "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports"
-                    .into()
-            }
-            Self::Shortage(shortage) => shortage.message(),
-        }
-    }
-}
-
-/// A host port used by a pod.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct HostPort {
-    /// The host IP, or `None` for all addresses.
-    address: Option<String>,
-    protocol: String,
-    number: i32,
-}
-
-impl HostPort {
-    fn all(pod: &Pod) -> Vec<Self> {
-        let host_port = |port: &ContainerPort| {
-            let address = port.host_ip.clone().filter(|ip| !["", "0.0.0.0", "::"].contains(&ip.as_str()));
-            let number = port.host_port.filter(|number| *number > 0)?;
-            Some(Self { address, protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()), number })
-        };
-        spec::ports(pod).filter_map(host_port).collect()
-    }
-
-    fn conflicts_with(&self, other: &Self) -> bool {
-        let somewhere = self.address.is_none() || other.address.is_none() || self.address == other.address;
-        somewhere && self.number == other.number && self.protocol == other.protocol
-    }
+/// Whether a pod's allocation counts against other pods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standing {
+    Active,
+    /// The pod has left the API, so the scheduler considers its resources free.
+    Removed,
+    /// The pod's resources were given to a critical pod.
+    Preempted,
 }
 
 /// The resources allocated to one pod.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct PodAllocation {
-    amount: Amount,
-    is_burstable: bool,
-    /// Allocated huge pages in bytes, by resource name.
-    huge_pages: BTreeMap<String, i64>,
-    ports: Vec<HostPort>,
+    footprint: Footprint,
+    standing: Standing,
+    /// The desired resources of a deferred resize, and its position in the order of arrival.
+    deferred: Option<Box<(Footprint, u64)>>,
 }
 
 impl PodAllocation {
     fn of(pod: &Pod) -> Self {
-        Self {
-            amount: resources::requested(pod),
-            is_burstable: resources::qos(pod) == resources::Qos::Burstable,
-            huge_pages: resources::huge_pages(pod),
-            ports: HostPort::all(pod),
-        }
+        Self { footprint: Footprint::of(pod), standing: Standing::Active, deferred: None }
+    }
+
+    /// Returns the rank of a deferred resize, lowest first: resizes that need no more resources, then by
+    /// priority, then Guaranteed pods, then the oldest.
+    fn rank(&self) -> Option<(bool, Reverse<i32>, bool, u64)> {
+        let (wanted, position) = self.deferred.as_deref()?;
+        let grows = wanted.requests.iter().any(|(name, amount)| *amount > self.footprint.request(name));
+        Some((grows, Reverse(wanted.priority.unwrap_or(0)), wanted.qos != Qos::Guaranteed, *position))
     }
 }
+
+type Pods = BTreeMap<String, PodAllocation>;
 
 /// The resource allocations of all pods on the node.
 #[derive(Debug, Default)]
 pub struct Allocations {
-    capacity: Amount,
-    /// Huge page capacity in bytes, by resource name.
-    huge_pages: BTreeMap<String, i64>,
+    capacity: Quantities,
     /// The agent's own port, which pods cannot use.
     own_port: Option<HostPort>,
-    pods: Mutex<BTreeMap<String, PodAllocation>>,
+    pods: Mutex<Pods>,
     freed: watch::Sender<()>,
+    preemptions: watch::Sender<()>,
 }
 
 impl Allocations {
     /// Creates an empty set of allocations. A capacity of zero means unknown, and that resource is not
     /// checked.
-    pub fn new(capacity: Amount) -> Self {
-        Self { capacity, ..Self::default() }
+    pub fn new(Amount { cpu_millis, memory_bytes, pods }: Amount) -> Self {
+        Self::default().with("cpu", cpu_millis).with("memory", memory_bytes).with("pods", pods)
+    }
+
+    /// Sets the allocatable ephemeral storage.
+    #[must_use]
+    pub fn with_disk(self, bytes: u64) -> Self {
+        self.with("ephemeral-storage", i64::try_from(bytes).unwrap_or(i64::MAX))
     }
 
     /// Sets the huge page capacity, given as page counts by page size in bytes.
     #[must_use]
     pub fn with_huge_pages(self, pages: &BTreeMap<u64, u64>) -> Self {
-        let bytes = |(size, count): (&u64, &u64)| {
-            (resources::huge_pages_name(*size), i64::try_from(size * count).unwrap_or(i64::MAX))
-        };
-        Self { huge_pages: pages.iter().map(bytes).collect(), ..self }
+        pages.iter().fold(self, |all, (size, count)| {
+            all.with(&resources::huge_pages_name(*size), i64::try_from(size * count).unwrap_or(i64::MAX))
+        })
+    }
+
+    fn with(mut self, resource: &str, amount: i64) -> Self {
+        if amount > 0 {
+            self.capacity.insert(resource.to_owned(), amount);
+        }
+        self
     }
 
     /// Reserves the agent's listening port.
     #[must_use]
     pub fn without_port(self, number: u16) -> Self {
-        let port = HostPort { address: None, protocol: "TCP".into(), number: number.into() };
-        Self { own_port: Some(port), ..self }
+        Self { own_port: Some(HostPort::tcp(number)), ..self }
     }
 
-    /// Allocates a new pod's resources and host ports, if they are available.
-    pub fn admit(&self, uid: &str, pod: &Pod) -> Result<(), Refusal> {
-        let mut pods = self.pods.lock();
-        let wanted = HostPort::all(pod);
-        let others =
-            pods.iter().filter(|(other, _)| *other != uid).flat_map(|(_, allocated)| &allocated.ports);
-        let mut taken = others.chain(&self.own_port);
-        if taken.any(|port| wanted.iter().any(|wanted| wanted.conflicts_with(port))) {
-            return Err(Refusal::Ports);
-        }
-        for (resource, requested) in resources::huge_pages(pod) {
-            let others = pods.iter().filter(|(other, _)| *other != uid);
-            let used: i64 = others.filter_map(|(_, allocated)| allocated.huge_pages.get(&resource)).sum();
-            let capacity = self.huge_pages.get(&resource).copied().unwrap_or(0);
-            if used.saturating_add(requested) > capacity {
-                return Err(Refusal::Shortage(Shortage { resource, requested, used, capacity }));
-            }
-        }
-        self.take_from(&mut pods, uid, pod).map_err(Refusal::Shortage)
-    }
-
-    /// Updates a pod's allocation. Fails if an increased request does not fit.
-    pub fn take(&self, uid: &str, pod: &Pod) -> Result<(), Shortage> {
-        self.take_from(&mut self.pods.lock(), uid, pod)
-    }
-
-    fn take_from(
+    /// Allocates a new pod's resources and host ports, given the node's `extended` resources. The pod must not
+    /// start before the returned pods have terminated.
+    pub fn admit(
         &self,
-        pods: &mut BTreeMap<String, PodAllocation>,
         uid: &str,
         pod: &Pod,
-    ) -> Result<(), Shortage> {
-        let wanted = resources::requested(pod);
-        let has = pods.get(uid).map(|allocated| allocated.amount).unwrap_or_default();
-        let others = |of: fn(Amount) -> i64| -> i64 {
-            pods.iter().filter(|(other, _)| *other != uid).map(|(_, allocated)| of(allocated.amount)).sum()
-        };
-        let used = Amount {
-            cpu_millis: others(|a| a.cpu_millis),
-            memory_bytes: others(|a| a.memory_bytes),
-            pods: others(|a| a.pods),
-        };
-        let rows = wanted.rows().into_iter().zip(has.rows()).zip(used.rows()).zip(self.capacity.rows());
-        for ((((resource, requested), (_, had)), (_, used)), (_, capacity)) in rows {
-            if capacity > 0 && requested > had && used.saturating_add(requested) > capacity {
-                return Err(Shortage { resource: resource.to_owned(), requested, used, capacity });
-            }
-        }
-        pods.insert(uid.to_owned(), PodAllocation::of(pod));
-        if wanted != has {
+        node: &Node,
+        extended: Quantities,
+    ) -> Result<Victims, Rejection> {
+        let mut pods = self.pods.lock();
+        let mut room = self.room(&pods, uid, node);
+        room.capacity.extend(extended);
+        let victims = room.admit(pod, None)?;
+        self.allocate(&mut pods, uid, pod, &victims);
+        Ok(victims)
+    }
+
+    /// Updates a pod's allocation. If it does not fit, the resize is queued until the next call of this
+    /// method or of [`Self::withdraw_resize`]. The resize must not be applied before the returned pods have
+    /// terminated.
+    pub fn resize(&self, uid: &str, pod: &Pod, node: &Node) -> Result<Victims, Rejection> {
+        let mut pods = self.pods.lock();
+        let last = pods.values().filter_map(|one| Some(one.deferred.as_ref()?.1)).max().unwrap_or(0);
+        // A pod that has terminated needs no resources.
+        let Some(own) = pods.get_mut(uid) else { return Ok(Victims::default()) };
+        let position = own.deferred.as_ref().map_or(last + 1, |deferred| deferred.1);
+        let before = own.deferred.replace(Box::new((Footprint::of(pod), position)));
+        if before.is_some() && before != own.deferred {
             self.freed.send_replace(());
         }
-        Ok(())
+        let (had, rank) = (own.footprint.clone(), own.rank());
+        let mut room = self.room(&pods, uid, node);
+        room.others.insert(uid, had.clone());
+        let mut earlier: Vec<_> =
+            pods.iter().filter(|(_, one)| one.rank().is_some() && one.rank() < rank).collect();
+        earlier.sort_by_key(|(_, one)| one.rank());
+        // Leave room for the earlier resizes that fit. Their workers apply them in any order.
+        for (other, one) in earlier {
+            let Some((wanted, _)) = one.deferred.as_deref() else { continue };
+            let Some(mut has) = room.others.remove(other.as_str()) else { continue };
+            if room.shortages(wanted, Some(&has)).is_empty() {
+                for (name, amount) in &wanted.requests {
+                    let larger = has.request(name).max(*amount);
+                    has.requests.insert(name.clone(), larger);
+                }
+            }
+            room.others.insert(other.as_str(), has);
+        }
+        room.others.remove(uid);
+        let outcome = room.admit(pod, Some(&had));
+        match &outcome {
+            Ok(victims) => self.allocate(&mut pods, uid, pod, victims),
+            Err(Rejection::Shortage(_) | Rejection::NoVictims(_)) => {}
+            // Free resources would not help, so none are left for this resize.
+            Err(_) => {
+                if let Some(own) = pods.get_mut(uid) {
+                    own.deferred = None;
+                }
+                if before.is_some() {
+                    self.freed.send_replace(());
+                }
+            }
+        }
+        outcome
+    }
+
+    /// Gives up a resize that has not been applied. `pod` has the resources that it keeps.
+    pub fn withdraw_resize(&self, uid: &str, pod: &Pod) {
+        let (mut pods, footprint) = (self.pods.lock(), Footprint::of(pod));
+        if let Some(own) =
+            pods.get_mut(uid).filter(|own| own.deferred.is_some() || own.footprint != footprint)
+        {
+            (own.footprint, own.deferred) = (footprint, None);
+            self.freed.send_replace(());
+        }
+    }
+
+    fn room<'a>(&'a self, pods: &'a Pods, uid: &str, node: &'a Node) -> Room<'a> {
+        let others = pods.iter().filter(|(other, one)| *other != uid && one.standing == Standing::Active);
+        let others = others.map(|(other, one)| (other.as_str(), one.footprint.clone())).collect();
+        Room { node, capacity: self.capacity.clone(), own_port: self.own_port.as_ref(), others }
+    }
+
+    fn allocate(&self, pods: &mut Pods, uid: &str, pod: &Pod, victims: &Victims) {
+        for victim in &victims.uids {
+            if let Some(victim) = pods.get_mut(victim) {
+                victim.standing = Standing::Preempted;
+                self.preemptions.send_replace(());
+            }
+        }
+        let standing = pods.get(uid).map_or(Standing::Active, |own| own.standing);
+        let new = PodAllocation { standing, ..PodAllocation::of(pod) };
+        let is_same = pods.get(uid).is_some_and(|own| own.footprint == new.footprint);
+        pods.insert(uid.to_owned(), new);
+        if !is_same {
+            self.freed.send_replace(());
+        }
     }
 
     /// Records an existing allocation without checking capacity.
     pub fn keep(&self, uid: &str, pod: &Pod) {
-        self.pods.lock().insert(uid.to_owned(), PodAllocation::of(pod));
-        self.freed.send_replace(());
+        self.allocate(&mut self.pods.lock(), uid, pod, &Victims::default());
+    }
+
+    /// Records whether a pod has been removed. Its resources are available to other pods while it terminates.
+    pub fn set_removed(&self, uid: &str, is_removed: bool) {
+        let (from, to) = if is_removed {
+            (Standing::Active, Standing::Removed)
+        } else {
+            (Standing::Removed, Standing::Active)
+        };
+        if let Some(own) = self.pods.lock().get_mut(uid).filter(|own| own.standing == from) {
+            own.standing = to;
+            self.freed.send_replace(());
+        }
     }
 
     /// Releases a pod's allocation.
@@ -321,18 +315,34 @@ impl Allocations {
         self.pods.lock().contains_key(uid)
     }
 
+    /// Whether a pod must stop, because a critical pod needs its resources.
+    pub fn is_preempted(&self, uid: &str) -> bool {
+        self.pods.lock().get(uid).is_some_and(|own| own.standing == Standing::Preempted)
+    }
+
+    /// Returns the longest grace period of these pods in seconds, or `None` if all have terminated.
+    pub fn longest_grace_s(&self, uids: &[String]) -> Option<i64> {
+        let pods = self.pods.lock();
+        uids.iter().filter_map(|uid| pods.get(uid)).map(|one| one.footprint.grace_s).max()
+    }
+
     /// The sum of the CPU requests of Burstable pods.
     pub fn burstable_cpu_millis(&self) -> i64 {
         let pods = self.pods.lock();
         pods.values()
-            .filter(|allocated| allocated.is_burstable)
-            .map(|allocated| allocated.amount.cpu_millis)
+            .filter(|allocated| allocated.footprint.qos == Qos::Burstable)
+            .map(|allocated| allocated.footprint.request("cpu"))
             .fold(0, i64::saturating_add)
     }
 
     /// Subscribes to allocation changes, which may free capacity.
     pub fn freed(&self) -> watch::Receiver<()> {
         self.freed.subscribe()
+    }
+
+    /// Subscribes to the preemption of any pod.
+    pub fn preemptions(&self) -> watch::Receiver<()> {
+        self.preemptions.subscribe()
     }
 }
 
@@ -348,50 +358,30 @@ mod tests {
             .unwrap()
     }
 
-    #[test]
-    fn allocation_is_limited_by_capacity() {
-        let node = Allocations::new(Amount { cpu_millis: 2_000, memory_bytes: 1 << 30, pods: 2 });
-        assert_eq!(node.take("a", &pod("1500m", "100Mi")), Ok(()));
-        let short = node.take("b", &pod("1", "1Mi")).unwrap_err();
-        assert_eq!(
-            short.message(),
-            "Node didn't have enough resource: cpu, requested: 1000, used: 1500, capacity: 2000"
-        );
-        assert!(!short.is_infeasible());
-        assert!(node.take("b", &pod("3", "1Mi")).unwrap_err().is_infeasible());
-        let mut freed = node.freed();
-        assert_eq!(node.take("a", &pod("500m", "100Mi")), Ok(()));
-        assert!(freed.has_changed().unwrap());
-        assert_eq!(node.take("b", &pod("1", "1Mi")), Ok(()));
-        assert_eq!(node.take("c", &pod("0", "0")).unwrap_err().resource, "pods");
-        freed.mark_unchanged();
-        node.release("b");
-        assert!(freed.has_changed().unwrap());
-        assert_eq!(node.take("c", &pod("0", "0")), Ok(()));
+    fn admit(node: &Allocations, uid: &str, pod: &Pod) -> Result<(), String> {
+        node.admit(uid, pod, &Node::default(), Quantities::new()).map(drop).map_err(|why| why.to_string())
+    }
+
+    fn resizes(node: &Allocations, uid: &str, pod: &Pod) -> bool {
+        node.resize(uid, pod, &Node::default()).is_ok()
     }
 
     #[test]
-    fn host_ports_are_exclusive() {
-        let with = |port: serde_json::Value| -> Pod {
-            serde_json::from_value(json!({"spec": {"containers": [{"name": "a", "ports": [port]}]}})).unwrap()
-        };
-        let node = Allocations::new(Amount::default()).without_port(10250);
-        let agent = with(json!({"containerPort": 80, "hostPort": 10250}));
-        assert_eq!(node.admit("a", &agent), Err(Refusal::Ports));
-        let everywhere = with(json!({"containerPort": 80, "hostPort": 80}));
-        assert_eq!(node.admit("a", &everywhere), Ok(()));
-        assert_eq!(node.admit("b", &everywhere).unwrap_err().reason(), "NodePorts");
-        assert_eq!(node.admit("b", &with(json!({"containerPort": 80}))), Ok(()));
+    fn allocation_is_limited_by_capacity() {
+        let node = Allocations::new(Amount { cpu_millis: 2_000, memory_bytes: 1 << 30, pods: 2 });
+        assert_eq!(admit(&node, "a", &pod("1500m", "100Mi")), Ok(()));
         assert_eq!(
-            node.admit("c", &with(json!({"containerPort": 80, "hostPort": 80, "protocol": "UDP"}))),
-            Ok(())
+            admit(&node, "b", &pod("1", "1Mi")).unwrap_err(),
+            "Node didn't have enough resource: cpu, requested: 1000, used: 1500, capacity: 2000"
         );
-        let somewhere = |ip: &str| with(json!({"containerPort": 80, "hostPort": 80, "hostIP": ip}));
-        assert_eq!(node.admit("d", &somewhere("10.0.0.1")), Err(Refusal::Ports));
-        node.release("a");
-        assert_eq!(node.admit("d", &somewhere("10.0.0.1")), Ok(()));
-        assert_eq!(node.admit("e", &somewhere("10.0.0.2")), Ok(()));
-        assert_eq!(node.admit("a", &everywhere), Err(Refusal::Ports));
+        let mut freed = node.freed();
+        assert!(resizes(&node, "a", &pod("500m", "100Mi")) && freed.has_changed().unwrap());
+        assert_eq!(admit(&node, "b", &pod("1", "1Mi")), Ok(()));
+        assert!(admit(&node, "c", &pod("0", "0")).unwrap_err().contains("resource: pods"));
+        freed.mark_unchanged();
+        node.release("b");
+        assert!(freed.has_changed().unwrap());
+        assert_eq!(admit(&node, "c", &pod("0", "0")), Ok(()));
     }
 
     #[test]
@@ -399,8 +389,38 @@ mod tests {
         let node = Allocations::new(Amount { cpu_millis: 1_000, memory_bytes: 0, pods: 0 });
         node.keep("a", &pod("3", "1Mi"));
         node.keep("b", &pod("1", "1Mi"));
-        assert_eq!(node.take("a", &pod("2", "5Gi")), Ok(()));
-        assert!(node.take("a", &pod("2500m", "5Gi")).is_err());
+        assert!(resizes(&node, "a", &pod("2", "5Gi")));
+        assert!(!resizes(&node, "a", &pod("2500m", "5Gi")));
+    }
+
+    #[test]
+    fn deferred_resizes_are_served_by_priority_class_and_age() {
+        let sized = |cpu: &str, priority: i32, is_guaranteed: bool| -> Pod {
+            let half = if is_guaranteed { "limits" } else { "requests" };
+            let container = json!({"name": "a", "resources": {half: {"cpu": cpu, "memory": "1Mi"}}});
+            serde_json::from_value(json!({"spec": {"priority": priority, "containers": [container]}}))
+                .unwrap()
+        };
+        for (older, newer, is_newer_served) in [
+            (sized("2", 0, false), sized("2", 0, false), false),
+            (sized("2", 0, false), sized("2", 0, true), true),
+            (sized("2", 0, true), sized("2", 1, false), true),
+            (sized("2", 1, false), sized("2", 0, true), false),
+            (sized("3", 1, true), sized("2", 0, false), true),
+        ] {
+            for order in [[0, 1], [1, 0]] {
+                let node = Allocations::new(Amount { cpu_millis: 3_000, memory_bytes: 0, pods: 0 });
+                for uid in ["older", "newer", "other"] {
+                    node.keep(uid, &pod("1", "1Mi"));
+                }
+                let both = [("older", &older, !is_newer_served), ("newer", &newer, is_newer_served)];
+                assert!(both.iter().all(|(uid, pod, _)| !resizes(&node, uid, pod)));
+                node.release("other");
+                for (uid, pod, is_served) in order.map(|at: usize| both[at]) {
+                    assert_eq!(resizes(&node, uid, pod), is_served, "{uid} of {:?}", older.spec);
+                }
+            }
+        }
     }
 
     #[test]
@@ -422,16 +442,9 @@ mod tests {
                 .unwrap()
         };
         let node = Allocations::new(Amount::default()).with_huge_pages(&[(2 << 20, 3)].into());
-        assert_eq!(node.admit("a", &requesting("hugepages-2Mi", "4Mi")), Ok(()));
-        assert_eq!(
-            node.admit("b", &requesting("hugepages-2Mi", "4Mi")).unwrap_err().reason(),
-            "OutOfhugepages-2Mi"
-        );
-        assert_eq!(
-            node.admit("b", &requesting("hugepages-1Gi", "1Gi")).unwrap_err().reason(),
-            "OutOfhugepages-1Gi"
-        );
+        assert_eq!(admit(&node, "a", &requesting("hugepages-2Mi", "4Mi")), Ok(()));
+        assert!(admit(&node, "b", &requesting("hugepages-2Mi", "4Mi")).is_err());
         node.release("a");
-        assert_eq!(node.admit("b", &requesting("hugepages-2Mi", "6Mi")), Ok(()));
+        assert_eq!(admit(&node, "b", &requesting("hugepages-2Mi", "6Mi")), Ok(()));
     }
 }

@@ -11,7 +11,8 @@
 //! |---|---|
 //! | [`plan`], [`status`], [`phase`], [`conditions`], [`backoff`] | pure: next actions and pod status |
 //! | [`resources`], [`cgroup`], [`security`], [`dns`], [`hosts`], [`sandbox`], [`image`] | pure: pod spec to CRI conversion |
-//! | [`admission`], [`allocation`], [`users`] | pod admission and resource allocation |
+//! | [`admission`], [`fit`], [`preemption`] | pure: pod admission |
+//! | [`allocation`], [`users`] | resource allocation |
 //! | [`observed`] | the pod's state in the runtime |
 //! | [`worker`], [`start`], [`kill`], [`resize`], [`hook`], `pull` and `effects` | thin effects |
 //! | [`supervisor`], [`orphan`] | all pods of the node |
@@ -24,6 +25,7 @@ pub mod conditions;
 pub mod dns;
 mod effects;
 mod error;
+pub mod fit;
 pub mod hook;
 pub mod hosts;
 pub mod image;
@@ -32,6 +34,7 @@ pub mod observed;
 pub mod orphan;
 pub mod phase;
 pub mod plan;
+pub mod preemption;
 mod pull;
 pub mod qos_cgroups;
 pub mod report;

@@ -2,7 +2,7 @@
 //! (invariant N2).
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -119,8 +119,12 @@ impl Supervisor {
             let mut changes = self.pods.changes();
             // Static pods are managed without waiting for the API server, which may itself be a static pod.
             let mut files = interval_at(Instant::now(), limits::MANIFESTS_CHECK);
-            let pods = self.pods.clone();
-            let synced = pods.wait_synced();
+            let (pods, own_node) = (self.pods.clone(), self.shared.own_node.clone());
+            let synced = async {
+                pods.wait_synced().await;
+                // Admission needs the Node's taints and extended resources.
+                _ = tokio::time::timeout(limits::ADMISSION_READ_TIMEOUT, own_node.wait_synced()).await;
+            };
             tokio::pin!(synced);
             self.listen().await;
             let mut relist = self.relist_timer();
@@ -138,7 +142,7 @@ impl Supervisor {
                         relist.reset();
                         strays.reset_immediately();
                     }
-                    key = changes.next(), if self.synced => self.on_pod_change(&key, &shutdown),
+                    keys = changes.next_batch(), if self.synced => self.on_pod_changes(keys, &shutdown),
                     event = next_event(&mut self.events) => match event {
                         Some(event) => self.on_runtime_event(event),
                         None => {
@@ -172,6 +176,20 @@ impl Supervisor {
         shutdown.run_until_cancelled(work).await;
     }
 
+    /// Applies changes in the order of admission: removed pods, pods that have started, and then new pods,
+    /// oldest first.
+    fn on_pod_changes(&mut self, keys: BTreeSet<ObjectKey>, shutdown: &CancellationToken) {
+        let mut keys = Vec::from_iter(keys);
+        keys.sort_by_cached_key(|key| {
+            let pod = self.pods.get(key)?;
+            let created_at = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
+            Some((spec::status(&pod).start_time.is_none(), created_at))
+        });
+        for key in &keys {
+            self.on_pod_change(key, shutdown);
+        }
+    }
+
     fn on_pod_change(&mut self, key: &ObjectKey, shutdown: &CancellationToken) {
         // The watch already selects this node's pods. Check again, so that ignoring other nodes' pods
         // (invariant N2) does not depend on server-side filtering.
@@ -189,11 +207,14 @@ impl Supervisor {
             if let Some(worker) = self.workers.get(old) {
                 worker.send_input(Input::Removed);
             }
+            self.shared.allocations.set_removed(old, true);
             self.retired.remove(old);
             self.by_key.remove(key);
         }
         let (Some(pod), Some(uid)) = (pod, uid) else { return };
         self.by_key.insert(key.clone(), uid.clone());
+        // A cluster restore can bring back a removed pod.
+        self.shared.allocations.set_removed(&uid, false);
         match self.workers.get(&uid) {
             Some(worker) => worker.send_input(Input::Desired(pod)),
             None if self.retired.contains(&uid) && worker::is_dispensable(&pod) => {}
@@ -223,6 +244,7 @@ impl Supervisor {
             if let Some(worker) = self.workers.get(uid) {
                 worker.send_input(Input::Removed);
             }
+            self.shared.allocations.set_removed(uid, true);
         }
         self.spawn_static_workers(shutdown);
         self.mirror();

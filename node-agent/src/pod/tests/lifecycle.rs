@@ -367,7 +367,7 @@ async fn a_pod_that_the_node_cannot_take_fails_with_the_reason() {
         (
             json!({"containers": [container]}),
             "OutOfcpu",
-            "Pod was rejected: Node didn't have enough capacity: cpu, requested: 5000, capacity: 2000",
+            "Pod was rejected: Node didn't have enough resource: cpu, requested: 5000, used: 0, capacity: 2000",
         ),
     ] {
         let node = Node::start().await;

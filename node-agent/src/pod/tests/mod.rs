@@ -1,5 +1,6 @@
 //! Pod lifecycle tests with an in-memory runtime, an in-memory API and paused time.
 
+mod admission;
 mod certificates;
 mod crash;
 mod eviction;

@@ -50,7 +50,7 @@ async fn a_pod_is_resized_as_a_whole_if_the_node_has_room() {
 
     // A restarted agent does not mistake the desired resources for the allocated ones.
     wants("3").await;
-    node.wait_for_event("ResizeInfeasible", "enough capacity: cpu").await;
+    node.wait_for_event("ResizeDeferred", "enough resource: cpu").await;
     node.stop_agent().await;
     node.start_agent();
     tokio::time::sleep(Duration::from_secs(300)).await;
@@ -115,8 +115,8 @@ async fn a_running_container_is_resized_if_the_node_has_capacity() {
     node.wait_for_event("ResizeCompleted", "Pod resize completed: {").await;
 
     wants("3").await;
-    let infeasible = ("1".to_owned(), Some("Infeasible".to_owned()));
-    node.wait_for_pod("cannot have it", |p| size(p, "PodResizePending") == infeasible).await;
+    let deferred = ("1".to_owned(), Some("Deferred".to_owned()));
+    node.wait_for_pod("cannot have it", |p| size(p, "PodResizePending") == deferred).await;
     wants("1500m").await;
     let pod = node.wait_for_pod("has what there is", |p| size(p, "PodResizePending").0 == "1500m").await;
     assert_eq!(size(&pod, "PodResizePending").1, None);

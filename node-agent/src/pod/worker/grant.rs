@@ -1,21 +1,43 @@
 //! Allocates node resources to a pod at admission and on resize.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Node, Pod};
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::Worker;
 use crate::{
-    host_paths, limits,
+    host_paths, limits, measurements,
     pod::{
-        admission,
+        admission::{self, Rejection},
         allocation::{Grant, POD_LEVEL, Record},
+        fit,
         plan::{Key, Stop},
+        preemption::Victims,
         resize::{self, Applied, Pending},
     },
     spec,
+    sys::clock::after,
 };
+
+/// The progress of a new pod's admission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    /// The pod was rejected based on cached state.
+    Unconfirmed,
+    /// The pod has its resources, but the pods that it preempted still use them.
+    Preempting,
+    /// The pod was admitted or rejected.
+    Decided,
+}
+
+/// The preempted pods that a pod waits for.
+#[derive(Debug)]
+pub(super) struct Preempted {
+    uids: Vec<String>,
+    since: Instant,
+}
 
 impl Worker {
     /// Restores an existing pod's allocation, or runs admission for a new pod.
@@ -41,40 +63,113 @@ impl Worker {
             self.shared.devices.keep(&self.uid, &self.pod);
             return self.shared.allocations.keep(&self.uid, &self.pod);
         }
+        let node = self.shared.cached_node();
+        match self.reserve(&node, false) {
+            Err(rejection) if rejection.needs_confirmation() => self.admission = Admission::Unconfirmed,
+            outcome => self.conclude(outcome),
+        }
+    }
+
+    /// Completes the parts of admission that have to wait.
+    pub(super) async fn complete_admission(&mut self) {
+        let shared = Arc::clone(&self.shared);
+        if self.admission == Admission::Unconfirmed {
+            let mut backoff = retry::REQUEST.up_to(limits::OBSERVE_RETRY).backoff();
+            let strict_groups = loop {
+                match shared.runtime.features().await {
+                    Ok(features) => break features.supplemental_groups_policy,
+                    Err(error) => warn!(%error, "the runtime cannot report its features"),
+                }
+                backoff.wait().await;
+            };
+            let nodes = shared.client.all::<Node>();
+            let read = nodes.get(&shared.options.node_name);
+            let fresh =
+                tokio::time::timeout(limits::ADMISSION_READ_TIMEOUT, read).await.ok().and_then(Result::ok);
+            let outcome = self.reserve(&fresh.map_or_else(|| shared.cached_node(), Arc::new), strict_groups);
+            self.conclude(outcome);
+        }
+        while self.admission == Admission::Preempting {
+            self.take_input();
+            let is_ending =
+                self.memory.removed || self.memory.stopped.is_some() || spec::is_deleting(&self.pod);
+            if !is_ending && self.awaits_preempted() {
+                self.wait(after(shared.clock.now(), limits::STOP_OVERDUE_MIN)).await;
+                continue;
+            }
+            // Without a checkpoint or a status, an agent that restarted earlier preempts the pods again.
+            self.admission = Admission::Decided;
+            self.save();
+            self.grant();
+        }
+    }
+
+    /// Checks a new pod, and reserves devices, exclusive CPUs and resources for it.
+    fn reserve(&self, node: &Node, strict_groups: bool) -> Result<Victims, Rejection> {
+        let Self { shared, uid, pod, .. } = self;
+        self.check(pod, strict_groups)?;
+        // Device plugins count their own resources, even while they are disconnected.
+        let mut extended = fit::extended_resources(node);
+        for name in shared.devices.counts().keys() {
+            extended.remove(name);
+        }
+        // Preemption cannot be undone, so it comes last.
+        let devices = shared.devices.admit(uid, pod).map_err(Rejection::unexpected);
+        let cpus = devices.and_then(|()| shared.cpus.admit(uid, pod).map_err(Rejection::unexpected));
+        cpus.and_then(|()| shared.allocations.admit(uid, pod, node, extended))
+            .inspect_err(|_| shared.release(uid))
+    }
+
+    fn check(&self, pod: &Pod, strict_groups: bool) -> Result<(), Rejection> {
         let pressure = self.shared.pressure.read().clone();
         let node = admission::Node {
             pressure: &pressure,
             shutting_down: *self.shared.shutting_down.borrow(),
             apparmor: self.shared.facts.apparmor,
+            strict_groups,
             sysctls: &self.shared.options.allowed_unsafe_sysctls,
         };
-        match admission::check_pod(&self.pod, node).and_then(|()| self.reserve()) {
-            Ok(()) => self.save(),
-            Err(rejection) => {
-                self.shared.release(&self.uid);
-                self.reject(&rejection.reason, &rejection.message);
+        admission::check_pod(pod, node)
+    }
+
+    fn conclude(&mut self, outcome: Result<Victims, Rejection>) {
+        self.admission = Admission::Decided;
+        match outcome {
+            Ok(victims) if victims.uids.is_empty() => self.save(),
+            Ok(victims) => {
+                self.admission = Admission::Preempting;
+                self.expect_end_of(victims);
             }
+            Err(rejection) => self.reject(&rejection.reason(), &rejection.to_string()),
         }
     }
 
-    /// Rejects a new pod whose node selector or affinity does not match this node.
-    ///
-    /// The agent's Node cache may lag behind the scheduler's, so a mismatch is confirmed with an uncached
-    /// read. If that read fails, the pod is admitted.
-    pub(super) async fn check_node_affinity(&mut self) {
-        let (shared, pod) = (Arc::clone(&self.shared), Arc::clone(&self.pod));
-        let name = shared.options.node_name.as_str();
-        let fits = |node: &Node| admission::matches_node(&pod, name, spec::labels(&node.metadata));
-        let cached: Arc<Node> = shared.own_node.by_name(name).unwrap_or_default();
-        if spec::is_static(&pod) || fits(&cached) {
+    fn expect_end_of(&mut self, Victims { mut uids, resource }: Victims) {
+        if uids.is_empty() {
             return;
         }
-        let fresh =
-            tokio::time::timeout(limits::ADMISSION_READ_TIMEOUT, shared.client.all::<Node>().get(name)).await;
-        if matches!(&fresh, Ok(Ok(node)) if !fits(node)) {
-            let why = "Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
-            self.reject("NodeAffinity", why);
-        }
+        let signal = fit::STANDARD.into_iter().find(|name| *name == resource).unwrap_or("other");
+        self.shared.measurements.count(&measurements::PREEMPTIONS, &[signal], uids.len() as u64);
+        uids.extend(self.preempted.take().into_iter().flat_map(|earlier| earlier.uids));
+        self.preempted = Some(Box::new(Preempted { uids, since: Instant::now() }));
+    }
+
+    /// Whether pods that this pod preempted still run, and have not exceeded their grace period by half.
+    fn awaits_preempted(&self) -> bool {
+        let Some(Preempted { uids, since }) = self.preempted.as_deref() else { return false };
+        self.shared.allocations.longest_grace_s(uids).is_some_and(|grace_s| {
+            let limit = Duration::from_secs(grace_s.unsigned_abs()).saturating_mul(3) / 2;
+            since.elapsed() < limit.max(limits::STOP_OVERDUE_MIN)
+        })
+    }
+
+    /// Returns the reason to stop the pod if a critical pod has taken its resources.
+    pub(super) fn preemption(&self) -> Option<Stop> {
+        let is_preempted = self.memory.stopped.is_none() && self.shared.allocations.is_preempted(&self.uid);
+        is_preempted.then(|| Stop {
+            is_disruption: true,
+            ..Stop::new("Preempting", "Preempted in order to admit critical pod")
+        })
     }
 
     /// Fails a pod that cannot run on this node, unless it is being stopped for another reason.
@@ -85,44 +180,32 @@ impl Worker {
         }
     }
 
-    /// Reserves devices, resources and exclusive CPUs for a new pod.
-    fn reserve(&self) -> Result<(), admission::Rejection> {
-        let Self { shared, uid, pod, .. } = self;
-        shared.devices.admit(uid, pod).map_err(admission::Rejection::unexpected)?;
-        let taken = shared.allocations.admit(uid, pod);
-        taken.map_err(|refusal| admission::Rejection {
-            reason: refusal.reason(),
-            message: refusal.message(),
-        })?;
-        shared.cpus.admit(uid, pod).map_err(admission::Rejection::unexpected)
-    }
-
     /// Allocates the pod's desired resources if they fit. Otherwise keeps the current allocation.
     pub(super) fn grant(&mut self) {
         let wanted = Grant::wanted(&self.wanted);
-        if wanted == self.record.grant || self.memory.stopped.is_some() {
-            self.memory.resize.pending = None;
+        let is_due = self.admission == Admission::Decided && self.memory.stopped.is_none();
+        if wanted == self.record.grant || !is_due {
+            if self.memory.resize.pending.take().is_some() {
+                self.shared.allocations.withdraw_resize(&self.uid, &self.pod);
+            }
         } else if !self.shared.cpus.allows_resize(&self.pod, &self.wanted) {
+            self.shared.allocations.withdraw_resize(&self.uid, &self.pod);
             let why = "Resize is infeasible for Guaranteed Pods alongside CPU Manager policy \"static\"";
             self.defer("Infeasible", why.to_owned());
+        } else if let Err(rejection) = self.reserve_resize() {
+            self.defer("Deferred", rejection.to_string());
+        } else if self.awaits_preempted() {
+            self.defer("Deferred", "Waiting for preempted pods to terminate".to_owned());
         } else {
-            match self.shared.allocations.take(&self.uid, &self.wanted) {
-                Ok(()) => {
-                    self.record.grant = wanted;
-                    self.record.pod_limits_due = true;
-                    self.save();
-                    self.memory.due.clear(&Key::Resize);
-                    let pod_level = self.memory.resize.pod_level.take();
-                    self.memory.resize =
-                        resize::Memory { pod_level, pod_limits_due: true, ..resize::Memory::default() };
-                    let text = resize::summary(&self.wanted, "started", None);
-                    self.events().normal("ResizeStarted", text);
-                }
-                Err(shortage) => {
-                    let reason = if shortage.is_infeasible() { "Infeasible" } else { "Deferred" };
-                    self.defer(reason, shortage.message());
-                }
-            }
+            self.record.grant = wanted;
+            self.record.pod_limits_due = true;
+            self.save();
+            self.memory.due.clear(&Key::Resize);
+            let pod_level = self.memory.resize.pod_level.take();
+            self.memory.resize =
+                resize::Memory { pod_level, pod_limits_due: true, ..resize::Memory::default() };
+            let text = resize::summary(&self.wanted, "started", None);
+            self.events().normal("ResizeStarted", text);
         }
         let before = Arc::clone(&self.pod);
         self.pod = self.effective_pod();
@@ -131,6 +214,15 @@ impl Worker {
         if pairs.any(|((_, old), (_, new))| old.resources != new.resources) {
             self.memory.due.set(Key::Volumes, Some(self.shared.clock.now()));
         }
+    }
+
+    /// Runs admission for the pod with its desired resources.
+    fn reserve_resize(&mut self) -> Result<(), Rejection> {
+        let allocations = &self.shared.allocations;
+        self.check(&self.wanted, true).inspect_err(|_| allocations.withdraw_resize(&self.uid, &self.pod))?;
+        let victims = allocations.resize(&self.uid, &self.wanted, &self.shared.cached_node())?;
+        self.expect_end_of(victims);
+        Ok(())
     }
 
     fn effective_pod(&self) -> Arc<Pod> {

@@ -20,7 +20,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use self::actions::Tasks;
+use self::{
+    actions::Tasks,
+    grant::{Admission, Preempted},
+};
 use super::{
     allocation::Record,
     events::Events,
@@ -64,6 +67,7 @@ struct Signals {
     wake: Arc<Notify>,
     order: Order,
     freed: watch::Receiver<()>,
+    preemptions: watch::Receiver<()>,
     devices: device::Changes,
     dra_drivers: watch::Receiver<Vec<crate::dra::Registered>>,
     sources_changed: Arc<Notify>,
@@ -80,6 +84,8 @@ pub struct Worker {
     /// The effective pod, with its allocated resources.
     pod: Arc<Pod>,
     record: Record,
+    admission: Admission,
+    preempted: Option<Box<Preempted>>,
     memory: Memory,
     signals: Signals,
     tasks: Tasks,
@@ -111,6 +117,8 @@ impl Worker {
             uid: spec::uid(&pod).to_owned(),
             wanted: Arc::clone(&pod),
             record: Record::default(),
+            admission: Admission::Decided,
+            preempted: None,
             last: spec::status(&pod).clone(),
             memory: Memory { restart_delay_max: shared.options.restart_delay_max, ..Memory::default() },
             signals: Signals {
@@ -118,6 +126,7 @@ impl Worker {
                 wake,
                 order: Order::default(),
                 freed: shared.allocations.freed(),
+                preemptions: shared.allocations.preemptions(),
                 devices: shared.devices.changes(),
                 dra_drivers: shared.dra.changes(),
                 sources_changed: Arc::default(),
@@ -145,6 +154,7 @@ impl Worker {
     async fn run_loop(&mut self, finished: &Semaphore) -> Exit {
         let mut permit = None;
         let mut starting_since = self.is_pending().then(Instant::now);
+        Box::pin(self.complete_admission()).await;
         let mut operation = "create";
         let mut backoff = retry::REQUEST.up_to(limits::OBSERVE_RETRY).backoff();
         loop {
@@ -158,9 +168,6 @@ impl Worker {
                 continue;
             };
             backoff.reset();
-            if self.is_pending() && self.last.start_time.is_none() && observed.sandboxes.is_empty() {
-                Box::pin(self.check_node_affinity()).await;
-            }
             self.check_missing_images().await;
             let now = self.shared.clock.now();
             if after(now, limits::CLOCK_STEP_IGNORED)
@@ -243,6 +250,7 @@ impl Worker {
 
     fn take_input(&mut self) {
         let order = self.signals.order.lock().take();
+        let order = order.or_else(|| self.preemption());
         let event = order.and_then(|stop| self.memory.order(stop, &self.last, self.shared.clock.now()));
         self.emit(event);
         let input = self.signals.input.borrow_and_update().clone();
@@ -375,6 +383,7 @@ impl Worker {
 
     /// Waits for anything that could change the plan.
     async fn wait(&mut self, until: Timestamp) {
+        let needs_room = self.memory.resize.pending.is_some() || self.admission == Admission::Preempting;
         tokio::select! {
             changed = self.signals.input.changed() => if changed.is_err() {
                 // The supervisor has exited, so wait for shutdown.
@@ -382,7 +391,8 @@ impl Worker {
             },
             () = self.signals.wake.notified() => {}
             // `changed` cannot fail, because the sender is shared by all workers and outlives them.
-            _ = self.signals.freed.changed(), if self.memory.resize.pending.is_some() => {}
+            _ = self.signals.freed.changed(), if needs_room => {}
+            _ = self.signals.preemptions.changed() => {}
             () = self.signals.devices.next(), if self.shared.devices.holds(&self.uid) => {}
             _ = self.signals.dra_drivers.changed(), if self.shared.dra.holds(&self.uid) => {}
             () = self.signals.sources_changed.notified() => {
