@@ -302,9 +302,9 @@ impl Watchdog {
         let hard = signal::crossed_thresholds(&self.thresholds, observed)
             .into_iter()
             .map(|hard| (hard, limits::EVICTION_GRACE_S));
-        let grace_s =
-            i64::from(self.shared.options.eviction_max_pod_grace_period).max(limits::EVICTION_GRACE_S);
-        let soft = self.soft.due(now).into_iter().map(|soft| (soft, grace_s));
+        let max_s = self.shared.options.eviction_max_pod_grace_period;
+        let soft =
+            self.soft.due(now).into_iter().map(|soft| (soft, self.soft.pod_grace_s(soft.signal, max_s)));
         hard.chain(soft).min_by_key(|(threshold, _)| threshold.signal.pressure() != Pressure::Memory)
     }
 

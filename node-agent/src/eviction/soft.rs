@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use jiff::Timestamp;
 
 use super::signal::{self, Observations, Signal, Threshold};
-use crate::{Error, sys::clock::after};
+use crate::{Error, limits, sys::clock::after};
 
 /// A node's soft thresholds and the time at which each was crossed.
 #[derive(Clone, Debug, Default)]
@@ -59,6 +59,13 @@ impl SoftThresholds {
         crossed
     }
 
+    /// Returns the grace period of a pod that is evicted for `signal`, given the configured maximum. A
+    /// threshold without a grace period of its own is a hard one.
+    pub(super) fn pod_grace_s(&self, signal: Signal, max_s: u32) -> i64 {
+        let is_hard = self.grace.get(&signal).is_none_or(Duration::is_zero);
+        if is_hard { limits::EVICTION_GRACE_S } else { i64::from(max_s).max(limits::EVICTION_GRACE_S) }
+    }
+
     /// Returns the thresholds that have been crossed for their entire grace period, most urgent first.
     pub fn due(&self, now: Timestamp) -> Vec<Threshold> {
         let is_due =
@@ -91,6 +98,16 @@ mod tests {
             let crossed =
                 soft.observe(&[(Signal::Memory, Observation { available, capacity: 1_000 })].into(), now);
             assert_eq!((crossed.len(), soft.due(now).len()), expected, "at {second}");
+        }
+    }
+
+    #[test]
+    fn a_threshold_with_a_grace_period_of_zero_is_hard() {
+        for (period, expected) in [("1s", 60), ("0s", limits::EVICTION_GRACE_S)] {
+            assert_eq!(
+                parse(&[("memory.available", period)]).unwrap().pod_grace_s(Signal::Memory, 60),
+                expected
+            );
         }
     }
 

@@ -61,7 +61,7 @@ pub async fn a_soft_threshold_evicts_with_grace(stage: &mut Stage) {
     stage.stop_agent().await;
     stage.start_agent_with(Options {
         eviction_soft: [("memory.available".into(), "1Ei".into())].into(),
-        eviction_soft_grace_period: [("memory.available".into(), "0s".into())].into(),
+        eviction_soft_grace_period: [("memory.available".into(), "1ms".into())].into(),
         eviction_max_pod_grace_period: 50,
         ..Options::default()
     });
