@@ -1,5 +1,7 @@
 //! Events about a pod and its containers, with upstream's reasons and texts.
 
+use std::collections::BTreeMap;
+
 use client::events::{EventType, Recorder};
 use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 
@@ -36,6 +38,11 @@ impl Events {
     /// Records a `Warning` event for the pod.
     pub fn warning(&self, reason: &str, message: impl Into<String>) {
         self.recorder.event(&self.about, EventType::Warning, reason, message);
+    }
+
+    /// Records a `Warning` event with annotations for the pod.
+    pub fn annotated_warning(&self, reason: &str, message: String, annotations: BTreeMap<String, String>) {
+        self.recorder.annotated_event(&self.about, EventType::Warning, reason, message, annotations);
     }
 
     /// Records a `Normal` event for a container.

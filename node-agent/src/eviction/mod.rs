@@ -280,7 +280,7 @@ impl Watchdog {
         pods.retain(|pod| self.has_workers && !self.is_running(pod) && self.has_files(pod));
         for pod in &pods {
             let ended = Candidate { pod: Arc::clone(pod), usage: Usage::default(), has_ended: true };
-            self.order(pod, eviction(rank::message(&ended, threshold, observed))).await;
+            self.order(pod, eviction(rank::explain(&ended, threshold, observed).0)).await;
         }
         let discarded = Evicted { pods, discards_files: true };
         self.wait_for_end_of(&discarded).await;
@@ -415,7 +415,8 @@ impl Watchdog {
             warn!(signal = signal.name(), "there is no pod to evict");
             return None;
         };
-        let stop = eviction(rank::message(&chosen, threshold, observed));
+        let (message, annotations) = rank::explain(&chosen, threshold, observed);
+        let stop = Stop { annotations, ..eviction(message) };
         self.order(
             &chosen.pod,
             Stop { is_disruption: true, grace_s: Some(grace_s), discards_files: is_disk, ..stop },

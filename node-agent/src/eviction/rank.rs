@@ -87,8 +87,12 @@ pub(super) fn bytes(amount: u64) -> Quantity {
     Quantity::from_bytes(i64::try_from(amount).unwrap_or(i64::MAX))
 }
 
-/// Builds the eviction message, with upstream's wording.
-pub fn message(candidate: &Candidate, threshold: &Threshold, observed: &Observations) -> String {
+/// Builds the eviction message and the annotations of its event, with upstream's wording.
+pub fn explain(
+    candidate: &Candidate,
+    threshold: &Threshold,
+    observed: &Observations,
+) -> (String, BTreeMap<String, String>) {
     let signal = threshold.signal;
     let resource = signal.resource();
     let render = |amount: u64| match signal {
@@ -102,23 +106,41 @@ pub fn message(candidate: &Candidate, threshold: &Threshold, observed: &Observat
         let (threshold, available) = (render(threshold.amount(seen.capacity)), render(seen.available));
         text.push_str(&format!("Threshold quantity: {threshold}, available: {available}. "));
     }
-    let resource = match signal {
-        Signal::Memory | Signal::AllocatableMemory => "memory",
-        Signal::Disk | Signal::ImageDisk => "ephemeral-storage",
-        Signal::Inodes | Signal::ImageInodes | Signal::Processes => return text,
+    let (pod, usage, mut annotations) = (&candidate.pod, &candidate.usage, BTreeMap::new());
+    if usage.is_missing {
+        return (text, annotations);
+    }
+    let mut annotate = |key: &str, value: String| _ = annotations.insert(key.to_owned(), value);
+    let mut blame = |what: String, used: Quantity, request: Quantity| {
+        text.push_str(&format!(
+            "{what} was using {used}, request is {request}, has larger consumption of {resource}. "
+        ));
     };
-    for (_, container) in spec::containers(&candidate.pod) {
-        let (memory, disk) = candidate.usage.containers.get(&container.name).copied().unwrap_or_default();
-        let used = bytes(if signal.pressure() == Pressure::Memory { memory } else { disk });
+    let is_memory = signal.pressure() == Pressure::Memory;
+    let pod_level =
+        spec::of(pod).resources.as_ref().and_then(|own| spec::value(own.requests.as_ref(), resource));
+    if let Some(request) = pod_level.filter(|_| is_memory) {
+        let used = bytes(usage.memory_bytes);
+        blame(format!("Pod {}", spec::name(pod)), used, request);
+        annotate("offending_pod", spec::name(pod).to_owned());
+        annotate("offending_pod_usage", used.to_string());
+    }
+    let (mut names, mut amounts) = (Vec::new(), Vec::new());
+    let has_requests = is_memory || matches!(signal, Signal::Disk | Signal::ImageDisk);
+    for (_, container) in spec::containers(pod).filter(|_| has_requests) {
+        let (memory, disk) = usage.containers.get(&container.name).copied().unwrap_or_default();
+        let used = bytes(if is_memory { memory } else { disk });
         let request = spec::request(container, resource).unwrap_or_default();
         if used > request {
-            let name = &container.name;
-            text.push_str(&format!(
-                "Container {name} was using {used}, request is {request}, has larger consumption of {resource}. "
-            ));
+            blame(format!("Container {}", container.name), used, request);
+            names.push(container.name.as_str());
+            amounts.push(used.to_string());
         }
     }
-    text
+    annotate("offending_containers", names.join(","));
+    annotate("offending_containers_usage", amounts.join(","));
+    annotate("starved_resource", resource.to_owned());
+    (text, annotations)
 }
 
 #[cfg(test)]
@@ -182,8 +204,13 @@ mod tests {
     fn the_eviction_message_gives_the_cause() {
         let threshold = Threshold { signal: Signal::Memory, bound: Bound::Amount(100 << 20), reclaim: None };
         let observed = [(Signal::Memory, Observation { available: 52 << 20, capacity: 1 << 30 })].into();
+        let (message, annotations) = explain(&candidate("p", 0, "10Mi", 300), &threshold, &observed);
         assert_eq!(
-            message(&candidate("p", 0, "10Mi", 300), &threshold, &observed),
+            json!(annotations),
+            json!({"starved_resource": "memory", "offending_containers": "c", "offending_containers_usage": "300Mi"})
+        );
+        assert_eq!(
+            message,
             "The node was low on resource: memory. Threshold quantity: 100Mi, available: 52Mi. \
              Container c was using 300Mi, request is 10Mi, has larger consumption of memory. "
         );

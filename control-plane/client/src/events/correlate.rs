@@ -139,6 +139,7 @@ impl Correlator {
             metadata: ObjectMeta {
                 name: Some(format!("{name}.{:016x}", series.suffix)),
                 namespace: Some(namespace),
+                annotations: Some(report.annotations.clone()).filter(|all| !all.is_empty()),
                 ..ObjectMeta::default()
             },
             involved_object: about.clone(),
@@ -202,7 +203,13 @@ mod tests {
     fn report(message: &str) -> Report {
         let about =
             ObjectReference { name: Some("p".into()), uid: Some("u".into()), ..ObjectReference::default() };
-        Report { about, kind: EventType::Normal, reason: "R".into(), message: message.into() }
+        Report {
+            about,
+            kind: EventType::Normal,
+            reason: "R".into(),
+            message: message.into(),
+            annotations: [].into(),
+        }
     }
 
     fn trace(correlator: &mut Correlator, messages: impl Iterator<Item = String>, at: i64) -> Vec<String> {

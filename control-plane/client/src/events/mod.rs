@@ -7,6 +7,7 @@
 mod correlate;
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -55,6 +56,7 @@ struct Report {
     kind: EventType,
     reason: String,
     message: String,
+    annotations: BTreeMap<String, String>,
 }
 
 /// A handle for recording events. Cheap to clone.
@@ -102,8 +104,20 @@ impl Recorder {
 
     /// Records an event about the referenced object.
     pub fn event(&self, about: &ObjectReference, kind: EventType, reason: &str, message: impl Into<String>) {
-        let report =
-            Report { about: about.clone(), kind, reason: reason.to_owned(), message: message.into() };
+        self.annotated_event(about, kind, reason, message, BTreeMap::new());
+    }
+
+    /// Records an event with annotations, which give programs the details of its message.
+    pub fn annotated_event(
+        &self,
+        about: &ObjectReference,
+        kind: EventType,
+        reason: &str,
+        message: impl Into<String>,
+        annotations: BTreeMap<String, String>,
+    ) {
+        let (about, reason, message) = (about.clone(), reason.to_owned(), message.into());
+        let report = Report { about, kind, reason, message, annotations };
         // Boxed because each channel preallocates 32 slots, and a node has dozens of recorders.
         if self.sender.try_send(Box::new(report)).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);

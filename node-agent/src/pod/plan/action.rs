@@ -1,5 +1,7 @@
 //! The actions that a pod worker can take, and their keys.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 
 /// The target of an action. Only one action per key runs at a time.
@@ -54,11 +56,19 @@ pub struct Event {
     pub reason: String,
     /// A human-readable message.
     pub message: String,
+    /// The annotations of a warning about the pod.
+    pub annotations: BTreeMap<String, String>,
 }
 
 impl Event {
     pub(super) fn normal(reason: &str, message: impl Into<String>) -> Self {
-        Self { is_warning: false, container: None, reason: reason.to_owned(), message: message.into() }
+        Self {
+            is_warning: false,
+            container: None,
+            reason: reason.to_owned(),
+            message: message.into(),
+            annotations: BTreeMap::new(),
+        }
     }
 
     pub(super) fn warning(reason: &str, message: impl Into<String>) -> Self {

@@ -79,6 +79,8 @@ pub struct Stop {
     pub not_before: Option<Timestamp>,
     /// Whether to free disk space by removing containers, logs and emptyDir volumes once the pod has stopped.
     pub discards_files: bool,
+    /// The annotations of the event that reports the stop.
+    pub annotations: BTreeMap<String, String>,
 }
 
 impl Stop {
@@ -191,7 +193,8 @@ impl Memory {
         if super::has_ended(last) || (self.is_stopping && has_exited) {
             return None;
         }
-        let event = Event::warning(&stop.reason, stop.message.clone());
+        let annotations = stop.annotations.clone();
+        let event = Event { annotations, ..Event::warning(&stop.reason, stop.message.clone()) };
         self.overdue_at = stop.grace_s.and_then(|grace_s| u32::try_from(grace_s).ok()).map(|grace_s| {
             let limit = Duration::from_secs(grace_s.into()) * 3 / 2;
             clock::after(stop.not_before.unwrap_or(now), limit.max(limits::STOP_OVERDUE_MIN))

@@ -62,6 +62,7 @@ async fn an_evicted_pod_fails_and_releases_its_resources() {
     let stop = Stop {
         is_disruption: true,
         grace_s: Some(limits::EVICTION_GRACE_S),
+        annotations: [("starved_resource".into(), "memory".into())].into(),
         ..Stop::new("Evicted", "The node was low on resource: memory. ")
     };
     let order = StopRequest { uid: pod.metadata.uid.clone().unwrap(), stop };
@@ -72,7 +73,8 @@ async fn an_evicted_pod_fails_and_releases_its_resources() {
     let disrupted = status.conditions.unwrap().into_iter().find(|c| c.type_ == "DisruptionTarget").unwrap();
     assert_eq!(disrupted.reason.as_deref(), Some("TerminationByKubelet"));
     node.wait_until("stopped at once", || node.count("stop_container web 2") == 1).await;
-    node.wait_for_event("Evicted", "The node was low on resource").await;
+    let event = node.wait_for_event("Evicted", "The node was low on resource").await;
+    assert_eq!(event.metadata.annotations.unwrap()["starved_resource"], "memory");
 }
 
 #[tokio::test(start_paused = true)]

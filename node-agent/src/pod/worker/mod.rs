@@ -338,11 +338,11 @@ impl Worker {
     }
 
     fn emit(&self, events: impl IntoIterator<Item = Event>) {
-        for Event { is_warning, container, reason, message } in events {
+        for Event { is_warning, container, reason, message, annotations } in events {
             match (container, is_warning) {
                 (Some(name), true) => self.events().container_warning(&name, &reason, message),
                 (Some(name), false) => self.events().container(&name, &reason, message),
-                (None, true) => self.events().warning(&reason, message),
+                (None, true) => self.events().annotated_warning(&reason, message, annotations),
                 (None, false) => self.events().normal(&reason, message),
             }
         }
