@@ -233,8 +233,16 @@ impl Runtime for Machine {
         Ok(Vec::new())
     }
 
+    /// Reports a memory usage of zero, so that limits can be lowered.
     async fn sandbox_stats(&self) -> Result<Vec<v1::PodSandboxStats>> {
-        Ok(Vec::new())
+        let memory =
+            || v1::MemoryUsage { usage_bytes: Some(v1::UInt64Value { value: 0 }), ..Default::default() };
+        let stats = |sandbox: v1::PodSandbox| v1::PodSandboxStats {
+            attributes: Some(v1::PodSandboxAttributes { id: sandbox.id, ..Default::default() }),
+            linux: Some(v1::LinuxPodSandboxStats { memory: Some(memory()), ..Default::default() }),
+            ..Default::default()
+        };
+        Ok(self.list_sandboxes(Selector::new()).await?.into_iter().map(stats).collect())
     }
 
     /// Reports only container stop events, which carry only the pod UID.

@@ -204,15 +204,21 @@ impl Resize {
         };
         let usage_of = |seen: &Container| {
             let of = stats.iter().find(|s| s.attributes.as_ref().is_some_and(|a| a.id == seen.id));
-            of.and_then(|s| s.memory.as_ref()?.usage_bytes).map_or(0, |usage| usage.value)
+            // A container without statistics has exited, and uses no memory.
+            of.map_or(Some(0), |s| Some(s.memory.as_ref()?.usage_bytes?.value))
         };
         let mut faults = Vec::new();
-        let usage = match self.pod_usage().await {
-            Err(error) if pod_shrinks && error.kind != cri::Kind::Unimplemented => {
-                return Err(Error::Usage(error));
-            }
-            usage => usage.unwrap_or(0).max(self.containers.iter().map(usage_of).sum()),
+        let of_pod = match self.pod_usage().await {
+            Ok(usage) => usage,
+            // Such a runtime enforces only the containers' limits.
+            Err(error) if error.kind == cri::Kind::Unimplemented => Some(0),
+            Err(error) if pod_shrinks => return Err(Error::Usage(error)),
+            Err(_) => None,
         };
+        if pod_shrinks && of_pod.is_none() {
+            faults.push("missing pod memory usage".to_owned());
+        }
+        let usage = of_pod.unwrap_or(0).max(self.containers.iter().filter_map(usage_of).sum());
         // The old limit of a container that restarts for the resize is unknown here. Usage above the pod's
         // new limit proves that the limit shrinks.
         let excess = i128::from(usage) - i128::from(pod_limit);
@@ -222,7 +228,10 @@ impl Resize {
             ));
         }
         for seen in shrinking {
-            let usage = usage_of(seen);
+            let Some(usage) = usage_of(seen) else {
+                faults.push(format!("missing container {:?} memory usage", seen.name));
+                continue;
+            };
             let limit = spec::container(&self.pod, &seen.name).and_then(|(_, c)| spec::limit(&c, "memory"));
             let limit = limit.map_or(0, Quantity::units);
             if i64::try_from(usage).unwrap_or(i64::MAX) >= limit {
@@ -237,10 +246,10 @@ impl Resize {
 
     /// Returns the memory usage of the pod's cgroup in bytes. It includes the files that earlier containers
     /// left in memory-backed volumes.
-    async fn pod_usage(&self) -> cri::Result<u64> {
+    async fn pod_usage(&self) -> cri::Result<Option<u64>> {
         let all = self.shared.runtime.sandbox_stats().await?;
         let own = all.into_iter().find(|s| s.attributes.as_ref().is_some_and(|a| a.id == self.sandbox_id));
-        Ok(own.and_then(|s| s.linux?.memory?.usage_bytes).map_or(0, |usage| usage.value))
+        Ok(own.and_then(|s| s.linux?.memory?.usage_bytes).map(|usage| usage.value))
     }
 }
 

@@ -147,8 +147,14 @@ async fn the_memory_limit_of_a_pod_is_not_lowered_below_its_usage() {
         let node = Node::start().await;
         node.create(spec_with("1", "200Mi", policy)).await;
         node.wait_for_pod("ready", is_ready).await;
-        node.runtime.script_pod_memory(150 << 20);
+        if policy == "RestartContainer" {
+            node.runtime.script_pod_memory(150 << 20);
+        }
         node.merge(json!({"spec": spec_with("1", "100Mi", policy)})).await;
+        if policy == "NotRequired" {
+            node.wait_for_event("ResizeError", "missing pod memory usage").await;
+            node.runtime.script_pod_memory(150 << 20);
+        }
         node.wait_for_event("ResizeError", "pod memory limit (104857600) below current usage (157286400)")
             .await;
         tokio::time::sleep(Duration::from_secs(60)).await;
