@@ -362,6 +362,8 @@ fn spawn_upkeep(
         "machine shutdown",
         crate::node::shutdown::run(shared(), pods.clone(), orders.clone(), shutdown()),
     );
+    #[cfg(target_os = "linux")]
+    parts.spawn_essential_infallible("OOM events", crate::node::oom::run(shared(), shutdown()));
     parts.spawn_essential_infallible(
         "eviction",
         Watchdog::new(shared(), pods.clone(), orders, hard, soft).run(shutdown()),

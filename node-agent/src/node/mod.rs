@@ -7,6 +7,7 @@
 //! | `cloud` | pure: external cloud provider support |
 //! | [`lease`] | the heartbeat |
 //! | [`neighbors`] | probes of a few other nodes |
+//! | [`oom`] | events for system OOM kills |
 //! | [`shutdown`] | graceful node shutdown |
 //! | `last_shutdown` | the times of the last graceful shutdown |
 
@@ -14,6 +15,8 @@ pub(crate) mod cloud;
 pub(crate) mod last_shutdown;
 pub mod lease;
 pub mod neighbors;
+#[cfg(target_os = "linux")]
+pub mod oom;
 pub mod register;
 #[cfg(target_os = "linux")]
 pub mod shutdown;
