@@ -77,6 +77,8 @@ pub const POD_RESYNC_AT_REST: Duration = Duration::from_secs(10 * 60);
 pub const CLOCK_CHECK: Duration = Duration::from_secs(60);
 /// Debounce delay for Node changes, which come in bursts and include the agent's own writes.
 pub const NODE_CHANGE_PAUSE: Duration = Duration::from_millis(100);
+/// How long the runtime may fail to report its status before the Node is not ready, as upstream.
+pub const RUNTIME_OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// How long the pod status omits the exit of a container that is being replaced. This mimics the kubelet,
 /// which notices exits only when it relists containers, once per second.
 pub const REPLACEMENT_UNREPORTED: Duration = Duration::from_secs(1);

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`status`] | pure: computes Node status |
 //! | [`register`] | creating the Node, writing its status |
+//! | [`runtime`] | the runtime's last responses |
 //! | `cloud` | pure: external cloud provider support |
 //! | [`lease`] | the heartbeat |
 //! | [`neighbors`] | probes of a few other nodes |
@@ -18,6 +19,7 @@ pub mod neighbors;
 #[cfg(target_os = "linux")]
 pub mod oom;
 pub mod register;
+pub mod runtime;
 #[cfg(target_os = "linux")]
 pub mod shutdown;
 pub mod status;

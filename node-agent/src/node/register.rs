@@ -14,6 +14,7 @@ use tracing::{debug, info, warn};
 
 use super::{
     cloud,
+    runtime::Description,
     status::{self, Inputs},
 };
 use crate::{limits, shared::Shared, sys::Facts};
@@ -24,6 +25,7 @@ pub struct Registrar {
     port: u16,
     ready: watch::Sender<bool>,
     pod_cidr: Option<String>,
+    runtime: Description,
     /// The store revision of the last Node status write. If the watch delivers an older version of the Node,
     /// that version is ignored.
     written_revision: u64,
@@ -32,7 +34,7 @@ pub struct Registrar {
 impl Registrar {
     /// Creates a registrar for a node that serves on `port` (0 if none). `ready` tracks the Ready condition.
     pub fn new(shared: Arc<Shared>, port: u16, ready: watch::Sender<bool>) -> Self {
-        Self { shared, port, ready, pod_cidr: None, written_revision: 0 }
+        Self { shared, port, ready, pod_cidr: None, runtime: Description::default(), written_revision: 0 }
     }
 
     /// Registers, then writes the status whenever it changes, and at least every few minutes.
@@ -111,9 +113,9 @@ impl Registrar {
 
     /// Creates or updates the Node. Returns a patch to retry if its labels could not be written: an admission
     /// webhook must approve them, and the webhook's pod may be waiting for this node to become ready.
-    async fn register(&self) -> Result<Option<Value>, client::Error> {
-        let options = &self.shared.options;
+    async fn register(&mut self) -> Result<Option<Value>, client::Error> {
         let inputs = self.inputs().await;
+        let options = &self.shared.options;
         let node = status::registration(options, &inputs);
         match self.shared.client.create(&node).await {
             Ok(_) => Ok(None),
@@ -215,14 +217,12 @@ impl Registrar {
         }
     }
 
-    async fn inputs(&self) -> Inputs {
+    async fn inputs(&mut self) -> Inputs {
         let read = self.shared.host.facts(&self.shared.options).await;
         // Report the huge pages detected at startup, which admission and limits are based on.
         let facts = Facts { huge_pages: self.shared.facts.huge_pages.clone(), ..read };
-        let runtime = &self.shared.runtime;
-        let (status, version, images) =
-            tokio::join!(runtime.status(), runtime.version(), runtime.list_images());
-        let version = version.unwrap_or_default();
+        Box::pin(self.runtime.refresh(&*self.shared.runtime)).await;
+        let version = &self.runtime.version;
         if !version.runtime_name.is_empty() {
             self.shared.node.write().runtime.clone_from(&version.runtime_name);
         }
@@ -240,9 +240,7 @@ impl Registrar {
             pressure: self.shared.pressure.read().clone(),
             volumes_in_use,
             port: self.port,
-            runtime_version: format!("{}://{}", version.runtime_name, version.runtime_version),
-            runtime: status,
-            images: images.unwrap_or_default(),
+            runtime: self.runtime.clone(),
             now: self.shared.clock.now(),
         }
     }

@@ -11,8 +11,9 @@ use client::{attachments, clock::whole_seconds, local_volumes};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::{
-        ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeSpec,
-        NodeStatus, NodeSwapStatus, NodeSystemInfo, Taint,
+        ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
+        NodeRuntimeHandler, NodeRuntimeHandlerFeatures, NodeSpec, NodeStatus, NodeSwapStatus, NodeSystemInfo,
+        Taint,
     },
     apimachinery::pkg::{
         api::resource::Quantity,
@@ -20,9 +21,9 @@ use k8s_openapi::{
     },
 };
 
-use super::cloud;
+use super::{cloud, runtime::Description};
 use crate::{
-    cri::{self, v1},
+    cri::v1,
     device, limits,
     options::Options,
     resources,
@@ -46,12 +47,8 @@ pub struct Inputs {
     pub volumes_in_use: Option<Vec<String>>,
     /// The port of the agent's server, or 0 if there is no server.
     pub port: u16,
-    /// Name and version of the runtime, as `name://version`.
-    pub runtime_version: String,
-    /// The runtime's conditions, or the error from querying them.
-    pub runtime: cri::Result<v1::RuntimeStatus>,
-    /// Images present.
-    pub images: Vec<v1::Image>,
+    /// The runtime's last responses.
+    pub runtime: Description,
     /// The current time.
     pub now: Timestamp,
 }
@@ -149,7 +146,11 @@ pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
         }),
         declared_features: Some(DECLARED_FEATURES.map(str::to_owned).into()),
         node_info: Some(node_info(options, inputs)),
-        images: Some(images(&inputs.images, options.status_images_max)),
+        images: Some(images(&inputs.runtime.images, options.status_images_max)),
+        runtime_handlers: runtime_handlers(&inputs.runtime.handlers),
+        features: inputs.runtime.features.as_ref().map(|features| NodeFeatures {
+            supplemental_groups_policy: Some(features.supplemental_groups_policy),
+        }),
         volumes_in_use: inputs.volumes_in_use.clone().or_else(|| last.volumes_in_use.clone()),
         ..NodeStatus::default()
     }
@@ -227,11 +228,11 @@ fn addresses(options: &Options) -> Vec<NodeAddress> {
 }
 
 fn node_info(options: &Options, inputs: &Inputs) -> NodeSystemInfo {
-    let facts = &inputs.facts;
+    let (facts, version) = (&inputs.facts, &inputs.runtime.version);
     NodeSystemInfo {
         architecture: facts.architecture.clone(),
         boot_id: facts.boot_id.clone(),
-        container_runtime_version: inputs.runtime_version.clone(),
+        container_runtime_version: format!("{}://{}", version.runtime_name, version.runtime_version),
         kernel_version: facts.kernel.clone(),
         kube_proxy_version: String::new(),
         kubelet_version: options.kubelet_version.clone(),
@@ -243,6 +244,22 @@ fn node_info(options: &Options, inputs: &Inputs) -> NodeSystemInfo {
         swap: (facts.swap_bytes > 0)
             .then(|| NodeSwapStatus { capacity: i64::try_from(facts.swap_bytes).ok() }),
     }
+}
+
+fn runtime_handlers(handlers: &[v1::RuntimeHandler]) -> Option<Vec<NodeRuntimeHandler>> {
+    let row = |handler: &v1::RuntimeHandler| {
+        let features = handler.features.unwrap_or_default();
+        NodeRuntimeHandler {
+            name: Some(handler.name.clone()),
+            features: Some(NodeRuntimeHandlerFeatures {
+                recursive_read_only_mounts: Some(features.recursive_read_only_mounts),
+                user_namespaces: Some(features.user_namespaces),
+            }),
+        }
+    };
+    let mut rows: Vec<NodeRuntimeHandler> = handlers.iter().map(row).collect();
+    rows.sort_by(|one, other| one.name.cmp(&other.name));
+    (!rows.is_empty()).then_some(rows)
 }
 
 fn images(images: &[v1::Image], count_max: usize) -> Vec<ContainerImage> {
@@ -307,11 +324,12 @@ fn condition(r#type: &str, verdict: Verdict, now: Timestamp, last: &NodeStatus) 
 
 /// Computes the Ready condition, which requires a ready runtime and network.
 fn ready(inputs: &Inputs) -> Verdict {
-    let fault = match &inputs.runtime {
+    let fault = match &inputs.runtime.status {
         _ if inputs.shutting_down => Some("node is shutting down".to_owned()),
         _ if inputs.fault.is_some() => inputs.fault.clone(),
-        Err(why) => Some(format!("container runtime is down: {why}")),
-        Ok(status) => ["RuntimeReady", "NetworkReady"].iter().find_map(|name| {
+        None => Some("container runtime status check may not have completed yet".to_owned()),
+        Some(Err(why)) => Some(format!("container runtime is down: {why}")),
+        Some(Ok(status)) => ["RuntimeReady", "NetworkReady"].iter().find_map(|name| {
             let found = status.conditions.iter().find(|c| c.r#type == *name);
             match found {
                 Some(c) if c.status => None,
@@ -336,8 +354,8 @@ fn ready(inputs: &Inputs) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::{
-        Duration, Facts, Inputs, NodeStatus, Options, Pressure, Timestamp, differs, is_ready, limits, of,
-        registration, same_conditions, v1,
+        Description, Duration, Facts, Inputs, NodeStatus, Options, Pressure, Timestamp, differs, is_ready,
+        limits, of, registration, same_conditions, v1,
     };
 
     fn inputs(network: bool) -> Inputs {
@@ -355,9 +373,10 @@ mod tests {
             fault: None,
             volumes_in_use: Some(Vec::new()),
             port: 10250,
-            runtime_version: "kontiki://0.1.0".into(),
-            runtime: Ok(v1::RuntimeStatus { conditions }),
-            images: Vec::new(),
+            runtime: Description {
+                status: Some(Ok(v1::RuntimeStatus { conditions })),
+                ..Description::default()
+            },
             now: Timestamp::UNIX_EPOCH,
         }
     }
@@ -369,7 +388,23 @@ mod tests {
         assert!(ready(&inputs(true)));
         assert!(!ready(&inputs(false)));
         assert!(!ready(&Inputs { fault: Some("no address".into()), ..inputs(true) }));
-        assert!(!ready(&Inputs { runtime: Err(tonic::Status::unavailable("gone").into()), ..inputs(true) }));
+        let mut down = inputs(true);
+        down.runtime.status = Some(Err(tonic::Status::unavailable("gone").into()));
+        assert!(!ready(&down));
+    }
+
+    #[test]
+    fn a_node_lists_the_features_of_its_runtime() {
+        let features =
+            Some(v1::RuntimeHandlerFeatures { recursive_read_only_mounts: true, user_namespaces: false });
+        let mut inputs = inputs(true);
+        inputs.runtime.handlers =
+            ["runc", ""].map(|name| v1::RuntimeHandler { name: name.into(), features }).into();
+        inputs.runtime.features = Some(v1::RuntimeFeatures { supplemental_groups_policy: true });
+        let status = serde_json::json!(of(&Options::default(), &inputs, &NodeStatus::default()));
+        let features = serde_json::json!({"recursiveReadOnlyMounts": true, "userNamespaces": false});
+        assert_eq!(status["runtimeHandlers"][1], serde_json::json!({"name": "runc", "features": features}));
+        assert_eq!(status["features"]["supplementalGroupsPolicy"], true);
     }
 
     #[test]
@@ -384,7 +419,8 @@ mod tests {
     fn a_node_names_its_largest_images_by_a_few_names() {
         let repo_tags: Vec<String> = (0..9).map(|tag| format!("web:{tag}")).collect();
         let image = |size| v1::Image { size, repo_tags: repo_tags.clone(), ..v1::Image::default() };
-        let inputs = Inputs { images: (1..=60).map(image).collect(), ..inputs(true) };
+        let mut inputs = inputs(true);
+        inputs.runtime.images = (1..=60).map(image).collect();
         let images = of(&Options::default(), &inputs, &NodeStatus::default()).images.unwrap();
         assert_eq!((images.len(), images[0].size_bytes), (50, Some(60)));
         assert_eq!(images[0].names.as_deref().unwrap(), &repo_tags[..5]);
@@ -462,8 +498,9 @@ mod tests {
     #[test]
     fn a_new_image_alone_is_not_reported_right_after_another_write() {
         let before = of(&Options::default(), &inputs(true), &NodeStatus::default());
-        let images = vec![v1::Image { repo_tags: vec!["web:1".into()], ..v1::Image::default() }];
-        let after = of(&Options::default(), &Inputs { images, ..inputs(true) }, &before);
+        let mut pulled = inputs(true);
+        pulled.runtime.images = vec![v1::Image { repo_tags: vec!["web:1".into()], ..v1::Image::default() }];
+        let after = of(&Options::default(), &pulled, &before);
         let ages = [Duration::ZERO, limits::NODE_IMAGES_INTERVAL];
         assert_eq!(ages.map(|age| differs(&before, &after, age)), [false, true]);
     }
