@@ -6,6 +6,7 @@
 //! | [`register`] | creating the Node, writing its status |
 //! | [`runtime`] | the runtime's last responses |
 //! | `cloud` | pure: external cloud provider support |
+//! | `events` | pure: events about changes of the Node |
 //! | [`lease`] | the heartbeat |
 //! | [`neighbors`] | probes of a few other nodes |
 //! | [`oom`] | events for system OOM kills |
@@ -13,6 +14,7 @@
 //! | `last_shutdown` | the times of the last graceful shutdown |
 
 pub(crate) mod cloud;
+mod events;
 pub(crate) mod last_shutdown;
 pub mod lease;
 pub mod neighbors;

@@ -5,7 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api::{Reason, objects::PatchType};
-use client::{error::chain, refs};
+use client::{error::chain, events::EventType, refs};
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
@@ -14,6 +14,7 @@ use tracing::{debug, info, warn};
 
 use super::{
     cloud,
+    events::{self, Event},
     runtime::Description,
     status::{self, Inputs},
 };
@@ -26,6 +27,7 @@ pub struct Registrar {
     ready: watch::Sender<bool>,
     pod_cidr: Option<String>,
     runtime: Description,
+    is_cordoned: bool,
     /// The store revision of the last Node status write. If the watch delivers an older version of the Node,
     /// that version is ignored.
     written_revision: u64,
@@ -34,7 +36,15 @@ pub struct Registrar {
 impl Registrar {
     /// Creates a registrar for a node that serves on `port` (0 if none). `ready` tracks the Ready condition.
     pub fn new(shared: Arc<Shared>, port: u16, ready: watch::Sender<bool>) -> Self {
-        Self { shared, port, ready, pod_cidr: None, runtime: Description::default(), written_revision: 0 }
+        Self {
+            shared,
+            port,
+            ready,
+            pod_cidr: None,
+            is_cordoned: false,
+            runtime: Description::default(),
+            written_revision: 0,
+        }
     }
 
     /// Registers, then writes the status whenever it changes, and at least every few minutes.
@@ -45,6 +55,7 @@ impl Registrar {
     async fn run_loop(&mut self) {
         let shared = Arc::clone(&self.shared);
         let name = &shared.options.node_name;
+        shared.node_event(EventType::Normal, "Starting", "Starting kubelet.");
         let mut backoff = retry::REQUEST.backoff();
         let deferred = loop {
             match self.register().await {
@@ -118,7 +129,11 @@ impl Registrar {
         let options = &self.shared.options;
         let node = status::registration(options, &inputs);
         match self.shared.client.create(&node).await {
-            Ok(_) => Ok(None),
+            Ok(_) => {
+                let status = node.status.unwrap_or_default();
+                self.record(events::of_status(&options.node_name, &NodeStatus::default(), &status));
+                Ok(None)
+            }
             Err(error) if error.is(Reason::AlreadyExists) => {
                 let labels = status::labels(options, &inputs.facts);
                 let mut annotations = json!(status::annotations(options));
@@ -164,6 +179,7 @@ impl Registrar {
                 self.shared.client.all().patch_status(&name, PatchType::Strategic, &patch).await?;
             debug!(node = name, ready, "wrote the node's status");
             self.written_revision = refs::revision(&written.metadata);
+            self.record(events::of_status(&name, &before, &status));
             *last = Some((status, inputs.now));
             self.sync_pod_cidr(&written).await;
         }
@@ -179,6 +195,10 @@ impl Registrar {
             _ => Arc::new(self.shared.client.all::<Node>().get(name).await?),
         };
         self.sync_pod_cidr(&node).await;
+        let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+        if std::mem::replace(&mut self.is_cordoned, is_cordoned) != is_cordoned {
+            self.record([events::of_cordon(name, is_cordoned)]);
+        }
         let mut status = node.status.clone().unwrap_or_default();
         let advertised = status::extended_resource_changes(&status, &self.shared.devices.counts());
         if !advertised.is_empty() {
@@ -199,6 +219,12 @@ impl Registrar {
         status.volumes_attached = None;
         status.volumes_in_use.get_or_insert_default();
         Ok(status)
+    }
+
+    fn record(&self, events: impl IntoIterator<Item = Event>) {
+        for (kind, reason, message) in events {
+            self.shared.node_event(kind, &reason, message);
+        }
     }
 
     /// Passes the node's pod CIDRs to the runtime.
