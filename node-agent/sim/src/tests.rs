@@ -150,3 +150,18 @@ async fn a_pod_waits_for_its_config_map_and_follows_its_readiness_annotation() {
     cluster.client.namespaced::<Pod>("default").merge("p", &never).await.unwrap();
     cluster.pod("p", |pod| !is_ready(pod)).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_repairs_its_status_and_keeps_an_administrators_instance_type() {
+    let mut cluster = Cluster::start().await;
+    let nodes = cluster.client.all::<Node>();
+    nodes.merge_status("n1", &json!({"status": {"allocatable": {"pods": "0"}}})).await.unwrap();
+    cluster.wait_for::<Node>("", "n1", |node| node["status"]["allocatable"]["pods"] != "0").await;
+
+    let label = "node.kubernetes.io/instance-type";
+    nodes.merge("n1", &json!({"metadata": {"labels": {label: "large"}}})).await.unwrap();
+    cluster.agent.abort();
+    cluster.agent = agent(&cluster.machine, &cluster.objects);
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!(json!(nodes.get("n1").await.unwrap())["metadata"]["labels"][label], "large");
+}

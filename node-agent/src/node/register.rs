@@ -20,6 +20,15 @@ use super::{
 };
 use crate::{limits, shared::Shared, sys::Facts};
 
+/// The agent's last write of the Node's status.
+struct Write {
+    /// The status as the agent computed it.
+    computed: NodeStatus,
+    /// The same status as the API stored it: normalized, and with other components' resources and addresses.
+    stored: NodeStatus,
+    at: jiff::Timestamp,
+}
+
 /// Registers the Node and updates its status.
 pub struct Registrar {
     shared: Arc<Shared>,
@@ -78,7 +87,7 @@ impl Registrar {
     async fn report(&mut self) {
         let shared = Arc::clone(&self.shared);
         let options = &shared.options;
-        let mut last: Option<(NodeStatus, jiff::Timestamp)> = None;
+        let mut last: Option<Box<Write>> = None;
         let mut devices = self.shared.devices.changes();
         let mut shutting_down = self.shared.shutting_down.subscribe();
         let mut changes = self.shared.own_node.changes();
@@ -134,7 +143,8 @@ impl Registrar {
                 self.record(events::of_status(&options.node_name, &NodeStatus::default(), &status));
                 Ok(None)
             }
-            Err(error) if error.is(Reason::AlreadyExists) => {
+            // Admission runs before the check for an existing Node, so a policy for new Nodes can reject this one.
+            Err(error) if error.is(Reason::AlreadyExists) || error.is(Reason::Forbidden) => {
                 let labels = status::labels(options, &inputs.facts);
                 let mut annotations = json!(status::annotations(options));
                 // Null removes the annotation if the node no longer uses a cloud provider.
@@ -144,43 +154,48 @@ impl Registrar {
                     return Ok(None);
                 }
                 let required = json!({"metadata": {"annotations": annotations}});
-                self.shared.client.all::<Node>().merge(&options.node_name, &required).await?;
-                Ok(Some(patch))
+                let merged = self.shared.client.all::<Node>().merge(&options.node_name, &required).await;
+                merged.map(|_| Some(patch)).map_err(|why| if why.is_not_found() { error } else { why })
             }
             Err(error) => Err(error),
         }
     }
 
     /// Computes the status and writes it if needed. Returns whether the node is ready.
-    async fn update(
-        &mut self,
-        last: &mut Option<(NodeStatus, jiff::Timestamp)>,
-    ) -> Result<bool, client::Error> {
+    async fn update(&mut self, last: &mut Option<Box<Write>>) -> Result<bool, client::Error> {
         let shared = Arc::clone(&self.shared);
         let options = &shared.options;
         let name = options.node_name.clone();
-        let present = Box::pin(self.fetch_status(&name)).await?;
-        // If the control plane changed the conditions while the node was unreachable, or the cluster was
-        // restored, diff against the status stored in the API instead of the status last written by the agent.
+        let node = Box::pin(self.fetch(&name)).await?;
+        let present = status::stored(&node);
+        // If another writer changed the status, or the cluster was restored, diff against the stored status.
         let before = match last.as_ref() {
-            Some((status, _)) if status::same_conditions(status, &present) => status.clone(),
+            Some(write) if write.stored == present => write.computed.clone(),
             _ => present,
         };
         let inputs = self.inputs().await;
         let status = status::of(options, &inputs, &before);
         let ready = status::is_ready(&status);
         let in_use = status.volumes_in_use.clone().unwrap_or_default();
-        let age = last.as_ref().and_then(|(_, at)| Duration::try_from(inputs.now.duration_since(*at)).ok());
-        if age
-            .is_none_or(|age| age >= options.status_report_interval || status::differs(&before, &status, age))
+        let age =
+            last.as_ref().and_then(|write| Duration::try_from(inputs.now.duration_since(write.at)).ok());
+        let labels = status::missing_labels(options, &inputs.facts, &node);
+        if !labels.is_empty()
+            || age.is_none_or(|age| {
+                age >= options.status_report_interval || status::differs(&before, &status, age)
+            })
         {
-            let patch = json!({"status": diff(&before, &status)});
+            let mut patch = json!({"status": diff(&before, &status)});
+            if !labels.is_empty() {
+                patch["metadata"] = json!({"labels": labels});
+            }
             let written: Node =
                 self.shared.client.all().patch_status(&name, PatchType::Strategic, &patch).await?;
             debug!(node = name, ready, "wrote the node's status");
             self.written_revision = refs::revision(&written.metadata);
             self.record(events::of_status(&name, &before, &status));
-            *last = Some((status, inputs.now));
+            *last =
+                Some(Box::new(Write { computed: status, stored: status::stored(&written), at: inputs.now }));
             self.sync_pod_cidr(&written).await;
         }
         self.shared.csi.record_reported(in_use);
@@ -188,8 +203,8 @@ impl Registrar {
         Ok(ready && self.pod_cidr.is_some())
     }
 
-    /// Reads the Node's current status from the API.
-    async fn fetch_status(&mut self, name: &str) -> Result<NodeStatus, client::Error> {
+    /// Reads the Node, and applies what other writers changed.
+    async fn fetch(&mut self, name: &str) -> Result<Arc<Node>, client::Error> {
         let node = match self.shared.own_node.by_name(name) {
             Some(node) if refs::revision(&node.metadata) >= self.written_revision => node,
             _ => Arc::new(self.shared.client.all::<Node>().get(name).await?),
@@ -199,7 +214,7 @@ impl Registrar {
         if std::mem::replace(&mut self.is_cordoned, is_cordoned) != is_cordoned {
             self.record([events::of_cordon(name, is_cordoned)]);
         }
-        let mut status = node.status.clone().unwrap_or_default();
+        let status = status::stored(&node);
         let advertised = status::extended_resource_changes(&status, &self.shared.devices.counts());
         if !advertised.is_empty() {
             // Use a resource version precondition, because an administrator may have changed the Node's
@@ -211,14 +226,7 @@ impl Registrar {
                 _ => {}
             }
         }
-        // Ignore conditions owned by other components.
-        if let Some(conditions) = &mut status.conditions {
-            conditions.retain(|condition| status::CONDITIONS.contains(&condition.type_.as_str()));
-        }
-        // The control plane owns `volumesAttached`.
-        status.volumes_attached = None;
-        status.volumes_in_use.get_or_insert_default();
-        Ok(status)
+        Ok(node)
     }
 
     fn record(&self, events: impl IntoIterator<Item = Event>) {
@@ -245,8 +253,9 @@ impl Registrar {
 
     async fn inputs(&mut self) -> Inputs {
         let read = self.shared.host.facts(&self.shared.options).await;
-        // Report the huge pages detected at startup, which admission and limits are based on.
-        let facts = Facts { huge_pages: self.shared.facts.huge_pages.clone(), ..read };
+        // Report the capacity detected at startup, which admission and limits are based on.
+        let Facts { cpus, memory_bytes, .. } = self.shared.facts;
+        let facts = Facts { cpus, memory_bytes, huge_pages: self.shared.facts.huge_pages.clone(), ..read };
         Box::pin(self.runtime.refresh(&*self.shared.runtime)).await;
         let version = &self.runtime.version;
         if !version.runtime_name.is_empty() {
@@ -295,5 +304,26 @@ fn diff(before: &NodeStatus, after: &NodeStatus) -> Value {
     if let Some(sent) = changed.get_mut("addresses") {
         *sent = addresses;
     }
+    // Maps are merged, so a huge page size that the machine no longer has must be removed explicitly.
+    for field in ["capacity", "allocatable"] {
+        let Some(Value::Object(sent)) = changed.get_mut(field) else { continue };
+        let names = before.get(field).and_then(Value::as_object).into_iter().flat_map(Map::keys);
+        for name in names.filter(|name| name.starts_with("hugepages-")) {
+            sent.entry(name.clone()).or_insert(Value::Null);
+        }
+    }
     Value::Object(changed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_huge_page_size_that_is_gone_is_removed() {
+        let [before, after] =
+            [json!({"hugepages-1Gi": "2Gi", "a.com/b": "1"}), json!({"hugepages-2Mi": "0"})]
+                .map(|capacity| serde_json::from_value::<NodeStatus>(json!({"capacity": capacity})).unwrap());
+        assert_eq!(diff(&before, &after), json!({"capacity": {"hugepages-1Gi": null, "hugepages-2Mi": "0"}}));
+    }
 }

@@ -62,11 +62,11 @@ pub fn labels(options: &Options, facts: &Facts) -> BTreeMap<String, String> {
         ("beta.kubernetes.io/os", "linux"),
         ("beta.kubernetes.io/arch", facts.architecture.as_str()),
     ];
-    // A cloud provider sets the real instance type.
-    let instance_type =
-        (!options.external_cloud_provider).then_some(("node.kubernetes.io/instance-type", "kontiki"));
-    let well_known = well_known.into_iter().chain(instance_type);
-    well_known.map(|(key, value)| (key.to_owned(), value.to_owned())).chain(options.labels.clone()).collect()
+    well_known
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .chain(options.labels.clone())
+        .collect()
 }
 
 /// Annotations that an agent puts on its Node.
@@ -92,10 +92,15 @@ pub fn annotations(options: &Options) -> BTreeMap<String, String> {
 pub fn registration(options: &Options, inputs: &Inputs) -> Node {
     let taint =
         Taint { key: "node.kubernetes.io/not-ready".into(), effect: "NoSchedule".into(), ..Taint::default() };
+    let mut labels = labels(options, &inputs.facts);
+    // Only a default: a cloud provider or an administrator sets the real instance type.
+    if !options.external_cloud_provider {
+        labels.entry("node.kubernetes.io/instance-type".to_owned()).or_insert_with(|| "kontiki".to_owned());
+    }
     Node {
         metadata: ObjectMeta {
             name: Some(options.node_name.clone()),
-            labels: Some(labels(options, &inputs.facts)),
+            labels: Some(labels),
             annotations: Some(annotations(options)),
             ..ObjectMeta::default()
         },
@@ -185,14 +190,25 @@ pub fn differs(before: &NodeStatus, after: &NodeStatus, age: Duration) -> bool {
     still(before) != still(after)
 }
 
-/// Whether two statuses have the same condition values and heartbeats. The heartbeat identifies the agent's
-/// write, so it differs in a status that was restored from a backup.
-pub fn same_conditions(one: &NodeStatus, other: &NodeStatus) -> bool {
-    let conditions = |status: &NodeStatus| -> BTreeSet<(String, String, Option<Timestamp>)> {
-        let all = status.conditions.iter().flatten().cloned();
-        all.map(|one| (one.type_, one.status, one.last_heartbeat_time.map(|time| time.0))).collect()
-    };
-    conditions(one) == conditions(other)
+/// Returns a Node's status without the conditions and attached volumes that other components own.
+pub fn stored(node: &Node) -> NodeStatus {
+    let mut status = node.status.clone().unwrap_or_default();
+    if let Some(conditions) = &mut status.conditions {
+        conditions.retain(|condition| CONDITIONS.contains(&condition.type_.as_str()));
+    }
+    status.volumes_attached = None;
+    status.volumes_in_use.get_or_insert_default();
+    status
+}
+
+/// Returns the platform labels that `node` has lost or that are wrong. Pods select nodes by them.
+pub fn missing_labels(options: &Options, facts: &Facts, node: &Node) -> BTreeMap<String, String> {
+    let mut labels = labels(options, facts);
+    labels.retain(|key, value| {
+        let present = node.metadata.labels.as_ref().and_then(|present| present.get(key));
+        ["kubernetes.io/os", "kubernetes.io/arch"].contains(&key.as_str()) && present != Some(&*value)
+    });
+    labels
 }
 
 /// Whether the Ready condition is true.
@@ -355,7 +371,7 @@ fn ready(inputs: &Inputs) -> Verdict {
 mod tests {
     use super::{
         Description, Duration, Facts, Inputs, NodeStatus, Options, Pressure, Timestamp, differs, is_ready,
-        limits, of, registration, same_conditions, v1,
+        limits, of, registration, v1,
     };
 
     fn inputs(network: bool) -> Inputs {
@@ -433,7 +449,6 @@ mod tests {
         let later = Inputs { now: Timestamp::MAX, ..inputs(true) };
         let second = of(&options, &later, &first);
         assert!(!differs(&first, &second, Duration::MAX));
-        assert!(same_conditions(&first, &first) && !same_conditions(&first, &second));
         let third = of(&options, &Inputs { now: Timestamp::MAX, ..inputs(false) }, &second);
         assert!(differs(&second, &third, Duration::ZERO));
     }
@@ -447,6 +462,16 @@ mod tests {
         assert_eq!(labels["kubernetes.io/arch"], "amd64");
         assert_eq!(node.spec.unwrap().taints.unwrap()[0].key, "node.kubernetes.io/not-ready");
         assert_eq!(node.status.unwrap().capacity.unwrap()["memory"].0, "4Ki");
+    }
+
+    #[test]
+    fn only_the_platform_labels_are_restored_while_the_agent_runs() {
+        let (options, inputs) = (Options::default(), inputs(true));
+        let mut node = registration(&options, &inputs);
+        assert!(super::missing_labels(&options, &inputs.facts, &node).is_empty());
+        node.metadata.labels = None;
+        let missing = super::missing_labels(&options, &inputs.facts, &node);
+        assert_eq!(missing.keys().collect::<Vec<_>>(), ["kubernetes.io/arch", "kubernetes.io/os"]);
     }
 
     #[test]
