@@ -2,6 +2,14 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
+/// The sources of the system UUID, in order of preference. Many ARM boards have only the last.
+const SYSTEM_UUID_FILES: [&str; 4] = [
+    "/sys/class/dmi/id/product_uuid",
+    "/proc/device-tree/system-id",
+    "/proc/device-tree/vm,uuid",
+    "/etc/machine-id",
+];
+
 /// The machine's capacity and system information, as reported in Node status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
@@ -23,7 +31,7 @@ pub struct Facts {
     pub disk_bytes: u64,
     /// `/etc/machine-id`.
     pub machine_id: String,
-    /// DMI product UUID.
+    /// The firmware's UUID, or else the machine ID.
     pub system_uuid: String,
     /// The kernel's boot ID, which changes on every boot.
     pub boot_id: String,
@@ -68,8 +76,8 @@ impl Facts {
                 groups.flatten().any(|group| group.path().join("memory.swap.max").exists())
             }),
             disk_bytes: disk(root_dir).map_or(0, |(total, _)| total),
-            machine_id: line("/etc/machine-id"),
-            system_uuid: line("/sys/class/dmi/id/product_uuid"),
+            machine_id: first_text(&["/etc/machine-id", "/var/lib/dbus/machine-id"]),
+            system_uuid: first_text(&SYSTEM_UUID_FILES),
             boot_id: line("/proc/sys/kernel/random/boot_id"),
             kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
             os_image: os_image(),
@@ -165,8 +173,14 @@ fn line(path: &str) -> String {
     fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
+/// Returns the text of the first file that has any. Device tree strings end with a NUL byte.
+fn first_text(paths: &[&str]) -> String {
+    let mut texts = paths.iter().map(|path| line(path).trim_end_matches('\0').to_owned());
+    texts.find(|text| !text.is_empty()).unwrap_or_default()
+}
+
 fn os_image() -> String {
-    let text = fs::read_to_string("/etc/os-release").unwrap_or_default();
+    let text = first_text(&["/etc/os-release", "/usr/lib/os-release"]);
     let value = text.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
     value.map_or_else(|| "Linux".to_owned(), |v| v.trim_matches('"').to_owned())
 }
@@ -174,6 +188,13 @@ fn os_image() -> String {
 #[cfg(test)]
 mod tests {
     use super::{cpu_nanos, meminfo};
+
+    #[test]
+    fn an_identifier_comes_from_the_first_file_that_exists() {
+        let dir = crate::sys::counters::tests::tree(&[("b", "id\0"), ("c", "other\n")]);
+        let paths = ["a", "b", "c"].map(|name| dir.path().join(name).display().to_string());
+        assert_eq!(super::first_text(&paths.each_ref().map(String::as_str)), "id");
+    }
 
     #[test]
     fn meminfo_is_kibibytes() {
