@@ -1,7 +1,7 @@
-//! Bearer token authentication and authorization, delegated to the API server. Used by clients such as
-//! Prometheus and metrics-server.
+//! Bearer token authentication, and authorization of tokens and ordinary client certificates, delegated to the
+//! API server. Used by clients such as Prometheus and metrics-server.
 //!
-//! Tokens grant access only to node monitoring endpoints. Container logs and streams must go through the API
+//! These credentials grant access only to node monitoring endpoints. Container logs and streams must go through the API
 //! server, which checks permissions on the pod. In contrast, the kubelet lets any user who can get
 //! `nodes/proxy` run commands in every container.
 
@@ -17,17 +17,25 @@ use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 use tracing::debug;
 
-use super::lookup::Fault;
+use super::{lookup::Fault, tls::Caller};
 use crate::{limits, shared::Shared};
 
 /// The Node subresources that correspond to a request path. `get` permission on any one of them grants access
 /// to the path.
 type Subresources = &'static [&'static str];
 
-/// Reviews bearer tokens and caches successful authorizations.
+/// What identifies a client.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Credential {
+    Token(String),
+    /// The user and groups of a verified certificate that is not revoked.
+    Certificate(String, Vec<String>),
+}
+
+/// Reviews credentials and caches successful authorizations.
 pub struct Reviews {
     /// The expiry time of each cached authorization.
-    allowed: Mutex<HashMap<(String, Subresources), Instant>>,
+    allowed: Mutex<HashMap<(Credential, Subresources), Instant>>,
     turns: Semaphore,
 }
 
@@ -38,16 +46,22 @@ impl Default for Reviews {
 }
 
 impl Reviews {
-    /// Authenticates the bearer token in `headers` and authorizes it for `path`.
-    pub async fn admit(&self, shared: &Shared, headers: &HeaderMap, path: &[&str]) -> Result<(), Fault> {
-        let (token, subresources) = token(headers).zip(subresources(path)).ok_or_else(unauthorized)?;
-        let (key, now) = ((token.to_owned(), subresources), Instant::now());
+    /// Authorizes the bearer token in `headers`, or else the certificate of `caller`, for `path`.
+    pub async fn admit(
+        &self,
+        shared: &Shared,
+        caller: Option<&Caller>,
+        headers: &HeaderMap,
+        path: &[&str],
+    ) -> Result<(), Fault> {
+        let credential = credential(caller.and_then(Caller::user), headers);
+        let (key, now) = (credential.zip(subresources(path)).ok_or_else(unauthorized)?, Instant::now());
         if self.allowed.lock().get(&key).is_some_and(|until| *until > now) {
             return Ok(());
         }
         let in_turn = async {
             let _turn = self.turns.acquire().await;
-            review(&shared.client, &shared.options.node_name, token, subresources).await
+            review(&shared.client, &shared.options.node_name, &key.0, key.1).await
         };
         tokio::time::timeout(limits::TOKEN_REVIEW_TIMEOUT, in_turn).await.map_err(|_| unavailable())??;
         let mut allowed = self.allowed.lock();
@@ -57,6 +71,11 @@ impl Reviews {
         }
         Ok(())
     }
+}
+
+fn credential(user: Option<(String, Vec<String>)>, headers: &HeaderMap) -> Option<Credential> {
+    let token = token(headers).map(|token| Credential::Token(token.to_owned()));
+    token.or(user.map(|(name, groups)| Credential::Certificate(name, groups)))
 }
 
 fn token(headers: &HeaderMap) -> Option<&str> {
@@ -77,16 +96,31 @@ fn subresources(path: &[&str]) -> Option<Subresources> {
     }
 }
 
-async fn review(client: &Client, node: &str, token: &str, subresources: Subresources) -> Result<(), Fault> {
-    let failed = |error: client::Error| {
-        debug!(error = client::error::chain(&error), "a token could not be reviewed");
-        unavailable()
+async fn authenticate(client: &Client, credential: &Credential) -> Result<UserInfo, Fault> {
+    let token = match credential {
+        Credential::Token(token) => token,
+        Credential::Certificate(name, groups) => {
+            return Ok(UserInfo {
+                username: Some(name.clone()),
+                groups: Some(groups.clone()),
+                ..UserInfo::default()
+            });
+        }
     };
     let spec = api::json::from_value::<TokenReviewSpec>(serde_json::json!({ "token": token }));
     let question = TokenReview { spec: spec.map_err(|_| unauthorized())?, ..TokenReview::default() };
     let status = client.create(&question).await.map_err(failed)?.status;
     let user = status.filter(|status| status.authenticated == Some(true)).and_then(|status| status.user);
-    let user = user.ok_or_else(unauthorized)?;
+    user.ok_or_else(unauthorized)
+}
+
+async fn review(
+    client: &Client,
+    node: &str,
+    credential: &Credential,
+    subresources: Subresources,
+) -> Result<(), Fault> {
+    let user = authenticate(client, credential).await?;
     for subresource in subresources {
         let response = client.create(&may_get(&user, node, subresource)).await.map_err(failed)?;
         if response.status.is_some_and(|status| status.allowed) {
@@ -120,6 +154,11 @@ fn may_get(user: &UserInfo, node: &str, subresource: &str) -> SubjectAccessRevie
     SubjectAccessReview { spec, ..SubjectAccessReview::default() }
 }
 
+fn failed(error: client::Error) -> Fault {
+    debug!(error = client::error::chain(&error), "a request could not be reviewed");
+    unavailable()
+}
+
 fn unauthorized() -> Fault {
     Fault::new(StatusCode::UNAUTHORIZED, "Unauthorized")
 }
@@ -138,6 +177,15 @@ mod tests {
             assert_eq!(subresources(&[first, "metrics", "pods", "healthz"]), None, "{first}");
         }
         assert_eq!(subresources(&["metrics", "resource"]), Some(&["metrics"][..]));
+    }
+
+    #[test]
+    fn a_certificate_is_authorized_unless_the_request_has_a_token() {
+        let user = || Some(("prometheus".to_owned(), Vec::new()));
+        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, "Bearer t".parse().unwrap())]);
+        assert!(matches!(credential(user(), &HeaderMap::new()), Some(Credential::Certificate(..))));
+        assert!(matches!(credential(user(), &headers), Some(Credential::Token(_))));
+        assert!(credential(None, &HeaderMap::new()).is_none());
     }
 
     #[test]

@@ -98,13 +98,15 @@ impl Routes {
     pub async fn handle(&self, caller: Option<&Caller>, request: Request<Incoming>) -> Response<Body> {
         let path = request.uri().path().trim_end_matches('/').to_owned();
         let parts: Vec<String> =
-            path.split('/').skip(1).map(|part| api::percent::decode(part, true)).collect();
+            path.split('/').skip(1).map(|part| api::percent::decode(part, false)).collect();
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
-        let is_trusted = match caller {
-            Some(caller) => caller.is_allowed() && !caller.is_revoked(&self.revoked).await,
-            None => false,
+        let caller = match caller {
+            Some(caller) if !caller.is_revoked(&self.revoked).await => Some(caller),
+            _ => None,
         };
-        if !is_trusted && let Err(fault) = self.reviews.admit(&self.shared, request.headers(), &parts).await {
+        if !caller.is_some_and(Caller::is_allowed)
+            && let Err(fault) = self.reviews.admit(&self.shared, caller, request.headers(), &parts).await
+        {
             return text(fault.code, fault.message);
         }
         let get = request.method() == Method::GET;

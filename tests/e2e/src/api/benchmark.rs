@@ -424,8 +424,8 @@ fn agent_authorization(view: &View<'_>) -> CheckResult {
     let agent = view.agent()?;
     let (user, admin) = (agent.user("somebody", &[])?, agent.user("admin", &["system:masters"])?);
     let codes = [user.get("/pods")?.code, admin.get("/pods")?.code];
-    ensure!(codes == [401, 200], "/pods gives {codes:?}");
-    Ok("/pods 401 without a role, 200 for the administrator".into())
+    ensure!(codes == [403, 200], "/pods gives {codes:?}");
+    Ok("/pods 403 without a role, 200 for the administrator".into())
 }
 
 fn is_shut(address: SocketAddr, port: u16) -> CheckResult {
