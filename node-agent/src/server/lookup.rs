@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
     cri, limits,
-    manifest::mirror,
+    manifest::{self, mirror},
     pod::observed::{Observed, State},
     shared::Shared,
     spec,
@@ -76,6 +76,20 @@ pub async fn pod(
     found.ok_or_else(|| Fault::new(StatusCode::NOT_FOUND, format!("pod {name:?} does not exist")))
 }
 
+/// Lists the pods that the node runs. Static pods replace their mirrors, so that their UIDs are those in logs and
+/// statistics.
+pub fn all(listed: Vec<Arc<Pod>>, statics: &manifest::Pods) -> Vec<Arc<Pod>> {
+    let (mirrors, mut pods): (Vec<_>, Vec<_>) =
+        listed.into_iter().partition(|pod| mirror::hash(pod).is_some());
+    for of in statics.values() {
+        let is_its =
+            |pod: &&Arc<Pod>| mirror::static_pod(statics, pod).is_some_and(|its| Arc::ptr_eq(its, of));
+        let status = mirrors.iter().find(is_its).and_then(|pod| pod.status.clone());
+        pods.push(Arc::new(Pod { status, ..Pod::clone(of) }));
+    }
+    pods
+}
+
 async fn observe(shared: &Shared, pod: &Pod) -> Result<Observed, Fault> {
     Observed::of(&*shared.runtime, spec::uid(pod)).await.map_err(Fault::of_runtime)
 }
@@ -136,4 +150,15 @@ fn waiting_reason(pod: &Pod, container: &str) -> Option<String> {
     let mut rows = lists.into_iter().flatten().flatten();
     let state = rows.find(|s| s.name == container)?.state.as_ref()?;
     state.waiting.as_ref()?.reason.clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn static_pods_are_listed_without_a_mirror() {
+        let statics = manifest::Pods::from([("hash".to_owned(), Arc::default())]);
+        assert_eq!(all(vec![Arc::default()], &statics).len(), 2);
+    }
 }

@@ -66,6 +66,17 @@ impl Query {
         self.0.iter().filter(|(n, _)| n == name).map(|(_, v)| v.clone()).collect()
     }
 
+    /// The ports to forward. Their order determines the channels, so an invalid one cannot be skipped.
+    fn ports(&self) -> Result<Vec<i32>, Fault> {
+        let lists = [self.all("port"), self.all("ports")].concat();
+        let parse = |text: &str| {
+            let port = text.parse::<u16>().ok().filter(|port| *port > 0);
+            port.map(i32::from)
+                .ok_or_else(|| Fault::new(StatusCode::BAD_REQUEST, format!("invalid port: {text:?}")))
+        };
+        lists.iter().filter(|list| !list.is_empty()).flat_map(|list| list.split(',')).map(parse).collect()
+    }
+
     /// Whether any of these parameters has a true value.
     pub fn is_set(&self, names: &[&str]) -> bool {
         names.iter().any(|name| matches!(self.get(name), Some("1" | "true" | "True" | "TRUE" | "t")))
@@ -109,12 +120,15 @@ impl Routes {
         {
             return text(fault.code, fault.message);
         }
-        let get = request.method() == Method::GET;
+        let get = request.method() == Method::GET || request.method() == Method::HEAD;
         let outcome = match parts.as_slice() {
-            ["healthz"] if get => Ok(match self.shared.health_checks.iter().find_map(|check| check()) {
-                Some(fault) => text(StatusCode::INTERNAL_SERVER_ERROR, fault),
-                None => text(StatusCode::OK, "ok"),
-            }),
+            ["healthz", "ping" | "log"] if get => Ok(text(StatusCode::OK, "ok")),
+            ["healthz"] | ["healthz", "syncloop"] if get => {
+                Ok(match self.shared.health_checks.iter().find_map(|check| check()) {
+                    Some(fault) => text(StatusCode::INTERNAL_SERVER_ERROR, fault),
+                    None => text(StatusCode::OK, "ok"),
+                })
+            }
             ["pods"] if get => Ok(self.list_pods()),
             ["configz"] if get => Ok(json_response(&super::configz::of(&self.shared.options))),
             ["metrics"] if get => Ok(text(StatusCode::OK, metrics::of_agent(&self.shared, &self.pods).await)),
@@ -164,7 +178,7 @@ impl Routes {
     }
 
     fn list_pods(&self) -> Response<Body> {
-        let pods: Vec<Arc<Pod>> = self.pods.list();
+        let pods = lookup::all(self.pods.list(), &self.shared.statics.read());
         let items: Vec<&Pod> = pods.iter().map(AsRef::as_ref).collect();
         json_response(&json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
     }
@@ -241,11 +255,7 @@ impl Routes {
         let query = Query::of(request.uri().query());
         let pod = lookup::pod(&self.shared, &self.pods, namespace, pod, uid).await?;
         let pod_sandbox_id = lookup::sandbox(&self.shared, &pod).await?;
-        let named = query.all("port").into_iter().chain(query.all("ports"));
-        let port: Vec<i32> = named
-            .flat_map(|p| p.split(',').map(str::to_owned).collect::<Vec<_>>())
-            .filter_map(|p| p.parse().ok())
-            .collect();
+        let port = query.ports()?;
         let cri_request = v1::PortForwardRequest { pod_sandbox_id, port };
         let url = self.shared.runtime.port_forward(cri_request).await.map_err(Fault::of_runtime)?;
         self.open_stream(request, &url).await
@@ -291,6 +301,9 @@ mod tests {
         assert_eq!(query.all("command"), ["sh", "-c", "echo a b/c"]);
         assert!(query.is_set(&["stdin", "input"]) && !query.is_set(&["tty"]));
         assert_eq!(query.get("none"), None);
+        let ports =
+            ["port=80,81&port=1", "port=x,80", "port=0"].map(|text| Query::of(Some(text)).ports().ok());
+        assert_eq!(ports, [Some(vec![80, 81, 1]), None, None]);
         assert_eq!(Query::of(Some("a=%zz%")).get("a"), Some("%zz%"));
     }
 }
