@@ -143,7 +143,8 @@ impl Registrar {
                 self.record(events::of_status(&options.node_name, &NodeStatus::default(), &status));
                 Ok(None)
             }
-            // Admission runs before the check for an existing Node, so a policy for new Nodes can reject this one.
+            // Admission runs before the check for an existing Node, so a policy for new Nodes can reject this
+            // one.
             Err(error) if error.is(Reason::AlreadyExists) || error.is(Reason::Forbidden) => {
                 let labels = status::labels(options, &inputs.facts);
                 let mut annotations = json!(status::annotations(options));

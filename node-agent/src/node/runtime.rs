@@ -1,5 +1,5 @@
-//! What the Node reports about its container runtime. A short outage of the runtime changes nothing, because a
-//! node that is not ready loses its Service endpoints.
+//! What the Node reports about its container runtime. A short outage of the runtime changes nothing, because
+//! a node that is not ready loses its Service endpoints.
 
 use tokio::time::Instant;
 

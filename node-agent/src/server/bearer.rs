@@ -1,9 +1,9 @@
-//! Bearer token authentication, and authorization of tokens and ordinary client certificates, delegated to the
-//! API server. Used by clients such as Prometheus and metrics-server.
+//! Bearer token authentication, and authorization of tokens and ordinary client certificates, delegated to
+//! the API server. Used by clients such as Prometheus and metrics-server.
 //!
-//! These credentials grant access only to node monitoring endpoints. Container logs and streams must go through the API
-//! server, which checks permissions on the pod. In contrast, the kubelet lets any user who can get
-//! `nodes/proxy` run commands in every container.
+//! These credentials grant access only to node monitoring endpoints. Container logs and streams must go
+//! through the API server, which checks permissions on the pod. In contrast, the kubelet lets any user who
+//! can get `nodes/proxy` run commands in every container.
 
 use std::collections::HashMap;
 

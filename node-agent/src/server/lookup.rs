@@ -76,8 +76,8 @@ pub async fn pod(
     found.ok_or_else(|| Fault::new(StatusCode::NOT_FOUND, format!("pod {name:?} does not exist")))
 }
 
-/// Lists the pods that the node runs. Static pods replace their mirrors, so that their UIDs are those in logs and
-/// statistics.
+/// Lists the pods that the node runs. Static pods replace their mirrors, so that their UIDs are those in logs
+/// and statistics.
 pub fn all(listed: Vec<Arc<Pod>>, statics: &manifest::Pods) -> Vec<Arc<Pod>> {
     let (mirrors, mut pods): (Vec<_>, Vec<_>) =
         listed.into_iter().partition(|pod| mirror::hash(pod).is_some());

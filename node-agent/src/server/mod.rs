@@ -1,8 +1,8 @@
 //! The agent's HTTPS server. Serves the kubelet API, which the API server calls on behalf of users.
 //!
 //! The API server and administrators (`system:masters`) have full access with a client certificate from the
-//! cluster CA. Clients with another certificate or a bearer token can read the paths in the last row of the table below, if their
-//! roles allow it. All other clients get a 401.
+//! cluster CA. Clients with another certificate or a bearer token can read the paths in the last row of the
+//! table below, if their roles allow it. All other clients get a 401.
 //!
 //! | path | response |
 //! |---|---|

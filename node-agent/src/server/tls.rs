@@ -96,8 +96,8 @@ impl Caller {
         subject.common_name == API_SERVER || subject.organizations.iter().any(|g| g == MASTERS)
     }
 
-    /// Returns the user and groups to authorize. Nodes have none, because only the API server knows which have
-    /// been removed from the cluster.
+    /// Returns the user and groups to authorize. Nodes have none, because only the API server knows which
+    /// have been removed from the cluster.
     pub fn user(&self) -> Option<(String, Vec<String>)> {
         let (name, groups) = (&self.0.subject.common_name, &self.0.subject.organizations);
         let all = groups.iter().cloned().chain(["system:authenticated".to_owned()]);

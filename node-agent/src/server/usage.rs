@@ -269,8 +269,8 @@ pub(super) mod tests {
     use super::*;
     use crate::sys::counters::tests::tree;
 
-    /// Measures a node with three pods: `p` has cgroups, `host` is on the host network, and `sandboxed` has no
-    /// cgroups. Each has an exited container and two running ones.
+    /// Measures a node with three pods: `p` has cgroups, `host` is on the host network, and `sandboxed` has
+    /// no cgroups. Each has an exited container and two running ones.
     pub(crate) fn snapshot() -> Snapshot {
         let stalls = "some avg10=1.50 avg60=0.00 avg300=0.00 total=2000000\nfull avg10=0.00 total=500000\n";
         let mount = tree(&[

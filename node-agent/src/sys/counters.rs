@@ -8,8 +8,8 @@ use std::{
 
 use super::cgroup::directory;
 
-/// Pressure stall information: the `some` and `full` lines, each with the averages over 10, 60 and 300 seconds
-/// and the total in microseconds.
+/// Pressure stall information: the `some` and `full` lines, each with the averages over 10, 60 and 300
+/// seconds and the total in microseconds.
 pub type Stalls = [[f64; 4]; 2];
 
 /// The statistics of a cgroup.
@@ -70,8 +70,8 @@ pub struct Group {
 }
 
 impl Group {
-    /// Finds and reads a container's cgroup under the cgroup `pod`. All runtimes include the container ID in the
-    /// name.
+    /// Finds and reads a container's cgroup under the cgroup `pod`. All runtimes include the container ID in
+    /// the name.
     pub fn of_container(mount: &Path, pod: &str, id: &str) -> Option<Self> {
         let parent = directory(mount, "memory", pod).0;
         let entries = fs::read_dir(&parent).ok()?.flatten();

@@ -1,7 +1,8 @@
 //! Usage statistics for volumes without a CSI driver.
 //!
-//! The values of a claim are filesystem statistics. If the volume has a project quota, they describe the volume
-//! alone. Otherwise they describe the whole disk. The usage of a volume in the pod's directory is that of its files.
+//! The values of a claim are filesystem statistics. If the volume has a project quota, they describe the
+//! volume alone. Otherwise they describe the whole disk. The usage of a volume in the pod's directory is that
+//! of its files.
 
 use std::{
     collections::BTreeMap,
