@@ -10,7 +10,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags, ResolveFlags};
+use rustix::fs::{Mode, OFlags, ResolveFlags, XattrFlags};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
@@ -34,8 +34,8 @@ impl ImplicitDirectories {
         }
     }
 
-    /// Copies each directory's owner and mode from the nearest of the `lower` layers, which are listed lowest
-    /// first. Idempotent.
+    /// Copies each directory's owner, mode and ACLs from the nearest of the `lower` layers, which are listed
+    /// lowest first. Idempotent.
     pub fn inherit(&self, layer: &Path, lower: &[PathBuf]) -> Result<()> {
         for (_, path) in &self.0 {
             let mut candidates = lower.iter().rev().map(|root| open(root, path));
@@ -61,12 +61,24 @@ fn open(root: &Path, path: &str) -> io::Result<File> {
     Ok(File::from(durable_file::resolve::openat2(File::open(root)?, path, flags, Mode::empty(), resolve)?))
 }
 
+fn attribute(file: &File, name: &str) -> Option<Vec<u8>> {
+    let mut value = vec![0_u8; rustix::fs::fgetxattr_query(file, name).ok()?];
+    rustix::fs::fgetxattr(file, name, &mut value[..]).ok()?;
+    Some(value)
+}
+
 fn copy_attributes(from: &File, to: &File) -> io::Result<()> {
     let (wanted, found) = (from.metadata()?, to.metadata()?);
-    if (wanted.uid(), wanted.gid(), wanted.mode()) == (found.uid(), found.gid(), found.mode()) {
+    let is_same = (wanted.uid(), wanted.gid(), wanted.mode()) == (found.uid(), found.gid(), found.mode());
+    let acls = ["system.posix_acl_access", "system.posix_acl_default"].into_iter();
+    let acls: Vec<_> = acls.filter_map(|name| Some((name, attribute(from, name)?))).collect();
+    if is_same && acls.is_empty() {
         return Ok(());
     }
     fchown(to, Some(wanted.uid()), Some(wanted.gid()))?;
+    for (name, value) in acls {
+        rustix::fs::fsetxattr(to, name, &value, XattrFlags::empty())?;
+    }
     to.set_permissions(wanted.permissions())?;
     // Fsync this directory, because the background flush of its layer may already have finished.
     to.sync_all()

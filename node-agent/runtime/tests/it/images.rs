@@ -541,3 +541,24 @@ fn irregular_archives_unpack_as_in_containerd() {
     assert_eq!(directory.path().join("usr/lib/file").metadata().unwrap().uid(), 123_456);
     assert_eq!(std::fs::read(directory.path().join("old/last")).unwrap(), b"x");
 }
+
+#[test]
+fn an_acl_is_unpacked_and_inherited_by_an_unlisted_directory() {
+    if !is_root() {
+        return;
+    }
+    use tar::EntryType::{Directory, Regular, XHeader};
+    let name = "system.posix_acl_default";
+    // The version, then the permissions of the owner, the group and others.
+    let acl = "\x02\0\0\0\x01\0\x07\0\0\0\0\0\x04\0\x07\0\0\0\0\0\x20\0\0\0\0\0\0\0";
+    let [probe, lower, upper] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    if rustix::fs::setxattr(probe.path(), name, acl.as_bytes(), rustix::fs::XattrFlags::empty()).is_err() {
+        return test_support::skip("ACLs");
+    }
+    let records = pax(&[&format!("SCHILY.xattr.{name}={acl}")]);
+    unpack::unpack(&tar_of(&[("x", XHeader, &records), ("shared/", Directory, "")])[..], lower.path())
+        .unwrap();
+    let unpacked = unpack::unpack(&tar_of(&[("shared/a", Regular, "")])[..], upper.path()).unwrap();
+    unpacked.implicit.inherit(upper.path(), &[lower.path().into()]).unwrap();
+    assert_eq!(rustix::fs::getxattr(upper.path().join("shared"), name, &mut [0_u8; 64][..]), Ok(acl.len()));
+}

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 const MAY_BE_MISSING_IN_CI: &[(&str, &str)] = &[
     ("IPv6", "the kernel may be built or started without it"),
     ("loop devices", "the kernel may be built without them"),
+    ("ACLs", "the temporary file system may lack them"),
     ("XFS", "the kernel may be built without it"),
     ("cgroup v2", "a machine with cgroup v1 need not mount it"),
     ("the cpu cgroup controller", "a container's host need not delegate it"),
