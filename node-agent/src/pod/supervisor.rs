@@ -85,13 +85,19 @@ pub struct Supervisor {
     mirroring: Option<AbortHandle>,
     /// Whether the pod informer has completed its initial sync.
     synced: bool,
+    /// Canceled once the current batch of pod changes has been applied. New workers wait for it, so that they
+    /// do not give a resize the resources of a pod that has not been counted yet.
+    batch: CancellationToken,
 }
 
 impl Supervisor {
     /// Creates a supervisor for the informer's pods and the node's static pods.
     pub fn new(shared: Arc<Shared>, pods: Informer<Pod>, orders: mpsc::Receiver<StopRequest>) -> Self {
         let manifests = shared.host.manifests(&shared.options);
+        let batch = CancellationToken::new();
+        batch.cancel();
         Self {
+            batch,
             manifests_known: manifests.is_none(),
             manifests,
             mirroring: None,
@@ -185,9 +191,11 @@ impl Supervisor {
             let created_at = pod.metadata.creation_timestamp.as_ref().map(|time| time.0);
             Some((spec::status(&pod).start_time.is_none(), created_at))
         });
+        self.batch = CancellationToken::new();
         for key in &keys {
             self.on_pod_change(key, shutdown);
         }
+        self.batch.cancel();
     }
 
     fn on_pod_change(&mut self, key: &ObjectKey, shutdown: &CancellationToken) {
@@ -295,8 +303,11 @@ impl Supervisor {
         debug!(pod = spec::full_name(&pod), "starting a pod worker");
         let (handle, worker) = Handle::new(Arc::clone(&self.shared), Arc::clone(&pod));
         let work = std::panic::AssertUnwindSafe(worker.run(Arc::clone(&self.finished), shutdown.clone()));
-        let (shared, pods) = (Arc::clone(&self.shared), self.pods.clone());
-        let delay = Box::pin(async move { orphan::await_replacements(&shared, &pods, &pod).await });
+        let (shared, pods, batch) = (Arc::clone(&self.shared), self.pods.clone(), self.batch.clone());
+        let delay = Box::pin(async move {
+            batch.cancelled().await;
+            orphan::await_replacements(&shared, &pods, &pod).await;
+        });
         let task = self.tasks.spawn(async move {
             delay.await;
             if let Ok(exit) = work.catch_unwind().await {

@@ -109,6 +109,24 @@ async fn node_pressure_defers_a_resize() {
     shared.pressure.write().insert(Pressure::Disk);
     node.merge(json!({"spec": requesting("web", "2", 0)})).await;
     node.wait_for_event("ResizeDeferred", "DiskPressure").await;
+    sleep(Duration::from_secs(5)).await;
     shared.pressure.write().clear();
-    node.wait_for_event("ResizeCompleted", "").await;
+    sleep(limits::POD_RESYNC).await;
+    assert_eq!(node.count("update_container"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resize_stays_deferred_across_a_restart() {
+    let mut node = Node::start().await;
+    node.create(requesting("web", "1", 0)).await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.merge(json!({"spec": requesting("web", "3", 0)})).await;
+    let pending =
+        |pod: &Pod| pod.status.clone()?.conditions?.into_iter().find(|c| c.type_ == "PodResizePending");
+    let before = pending(&node.wait_for_pod("deferred", |pod| pending(pod).is_some()).await);
+    sleep(Duration::from_secs(5)).await;
+    node.stop_agent().await;
+    node.start_agent();
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(pending(&node.pod().await.unwrap()), before);
 }

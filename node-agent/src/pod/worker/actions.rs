@@ -49,7 +49,15 @@ impl Worker {
                 let ips = self.pod_ips(observed);
                 let cancel = self.tasks.cancel.clone();
                 let is_refresh = self.memory.volumes.are_ready;
-                self.tasks.running.spawn(effects::volumes(shared, pod, hold, credentials, ips, is_refresh, cancel))
+                self.tasks.running.spawn(effects::volumes(
+                    shared,
+                    pod,
+                    hold,
+                    credentials,
+                    ips,
+                    is_refresh,
+                    cancel,
+                ))
             }
             Action::CreateSandbox { attempt } => {
                 self.tasks.running.spawn(effects::sandbox(shared, pod, attempt))

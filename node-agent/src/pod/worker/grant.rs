@@ -100,8 +100,9 @@ impl Worker {
             // Without a checkpoint or a status, an agent that restarted earlier preempts the pods again.
             self.admission = Admission::Decided;
             self.save();
-            self.grant();
         }
+        // A resize may have been deferred or requested before this worker started.
+        self.grant();
     }
 
     /// Checks a new pod, and reserves devices, exclusive CPUs and resources for it.
@@ -183,7 +184,9 @@ impl Worker {
     /// Allocates the pod's desired resources if they fit. Otherwise keeps the current allocation.
     pub(super) fn grant(&mut self) {
         let wanted = Grant::wanted(&self.wanted);
-        let is_due = self.admission == Admission::Decided && self.memory.stopped.is_none();
+        let is_due = self.admission == Admission::Decided
+            && self.memory.stopped.is_none()
+            && self.shared.allocations.holds(&self.uid);
         if wanted == self.record.grant || !is_due {
             if self.memory.resize.pending.take().is_some() {
                 self.shared.allocations.withdraw_resize(&self.uid, &self.pod);

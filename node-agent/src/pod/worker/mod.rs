@@ -219,6 +219,7 @@ impl Worker {
                 }
             }
             let is_at_rest = plan.waiting.is_empty()
+                && self.memory.resize.pending.is_none()
                 && self.memory.busy.is_empty()
                 && !self.memory.removed
                 && !spec::is_deleting(&pod);
