@@ -384,9 +384,11 @@ pub const EVICTION_WAIT: Duration = Duration::from_secs(30);
 pub const DISK_PERCENT_WITHOUT_API: u64 = 5;
 /// Termination grace period of an evicted pod in seconds, as upstream.
 pub const EVICTION_GRACE_S: i64 = 1;
-/// If the agent is still running after this long, a node shutdown is considered canceled. Also the retry
-/// delay for systemd errors.
+/// If logind has not responded for this long, a node shutdown is considered canceled. Also the retry delay for
+/// systemd errors.
 pub const SHUTDOWN_RECHECK: Duration = Duration::from_secs(30);
+/// How often logind is asked whether a shutdown was canceled. Each query starts a process.
+pub const SHUTDOWN_CANCELLATION_POLL: Duration = Duration::from_secs(1);
 /// How long pods keep serving after a node shutdown makes them unready. Proxies usually need under a second.
 pub const SHUTDOWN_ENDPOINTS_DELAY_MAX: Duration = Duration::from_secs(3);
 /// How long a node shutdown waits to write the final pod statuses. Short, because the servers may be down.

@@ -62,8 +62,12 @@ pub async fn run(
                     warn!(error = %e, "graceful node shutdown is unavailable");
                 }
             }
-            tokio::time::sleep(limits::SHUTDOWN_RECHECK).await;
-            // If the agent is still running, the shutdown was canceled.
+            let is_shutting_down = *shared.shutting_down.borrow();
+            if is_shutting_down {
+                wait_for_cancellation(|| property("PreparingForShutdown")).await;
+            } else {
+                tokio::time::sleep(limits::SHUTDOWN_RECHECK).await;
+            }
             if shared.shutting_down.send_if_modified(std::mem::take) {
                 let message = "Shutdown manager detected shutdown cancellation";
                 shared.node_event(EventType::Normal, "NodeShutdown", message);
@@ -146,17 +150,33 @@ async fn allow_delay(period: Duration) -> io::Result<Duration> {
 }
 
 async fn delay_max() -> io::Result<Duration> {
+    let micros = property("InhibitDelayMaxUSec").await?.parse().map_err(io::Error::other)?;
+    Ok(Duration::from_micros(micros))
+}
+
+/// Returns the value of one of logind's properties.
+async fn property(name: &'static str) -> io::Result<String> {
     let [service, path, interface] = LOGIN;
     let result = Command::new("busctl")
-        .args(["--system", "get-property", service, path, interface, "InhibitDelayMaxUSec"])
+        .args(["--system", "get-property", service, path, interface, name])
         .stdin(Stdio::null())
         .output()
         .await?;
-    let text = String::from_utf8_lossy(&result.stdout).into_owned();
-    let micros = text.split_whitespace().nth(1).and_then(|number| number.parse().ok());
-    micros
-        .map(Duration::from_micros)
-        .ok_or_else(|| io::Error::other("cannot read InhibitDelayMaxUSec from systemd"))
+    let value = String::from_utf8_lossy(&result.stdout).split_whitespace().nth(1).map(str::to_owned);
+    value.ok_or_else(|| io::Error::other(format!("cannot read {name} from systemd")))
+}
+
+/// Waits until logind no longer prepares a shutdown, or has not responded for [`limits::SHUTDOWN_RECHECK`].
+async fn wait_for_cancellation<F: Future<Output = io::Result<String>>>(is_preparing: impl Fn() -> F) {
+    let mut confirmed_at = Instant::now();
+    while confirmed_at.elapsed() < limits::SHUTDOWN_RECHECK {
+        tokio::time::sleep(limits::SHUTDOWN_CANCELLATION_POLL).await;
+        match is_preparing().await.as_deref() {
+            Ok("false") => return,
+            Ok(_) => confirmed_at = Instant::now(),
+            Err(_) => {}
+        }
+    }
 }
 
 /// Returns the time that all priority groups together ask for.
@@ -293,6 +313,21 @@ mod tests {
             let periods = periods(options, Duration::from_secs(granted_s));
             let index = group_of(&periods, &serde_json::from_value(pod).unwrap());
             assert_eq!((index, periods[index].1.as_secs()), expected, "{priority:?} of {periods:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shutdown_lasts_until_logind_cancels_it() {
+        for (preparing_s, then, expected_s) in
+            [(0, Some("false"), 1), (100, Some("false"), 101), (5, None, 35)]
+        {
+            let started = Instant::now();
+            let is_preparing = || {
+                let value = if started.elapsed().as_secs() <= preparing_s { Some("true") } else { then };
+                std::future::ready(value.map(str::to_owned).ok_or_else(|| io::Error::other("no bus")))
+            };
+            wait_for_cancellation(is_preparing).await;
+            assert_eq!(started.elapsed().as_secs(), expected_s);
         }
     }
 
