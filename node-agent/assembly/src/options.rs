@@ -76,6 +76,9 @@ pub struct Options {
     pub private_registry: Option<PathBuf>,
     /// Socket of an external CRI runtime. Defaults to the built-in runtime.
     pub container_runtime_endpoint: Option<PathBuf>,
+    /// Timeout of requests to the runtime, except for image pulls, container stops and streams. Default: 2m.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runtime_request_timeout: Option<String>,
     /// Command that starts a pod's shim. If empty, this binary's `shim` subcommand is used.
     pub shim_command: Vec<String>,
     /// Pod CIDRs of the cluster: one, or one of each address family.
@@ -298,6 +301,7 @@ impl Default for Options {
             image_dirs: Vec::new(),
             private_registry: None,
             container_runtime_endpoint: None,
+            runtime_request_timeout: None,
             shim_command: Vec::new(),
             cluster_cidr,
             service_cidr,
@@ -410,6 +414,7 @@ impl Options {
             );
         }
         self.kubelet_settings()?;
+        self.runtime_timeout()?;
         if self.ingress_memory_limit_mib < 32 {
             return refuse("ingressMemoryLimitMiB must be 32 or more");
         }

@@ -19,6 +19,7 @@ const PULL_PROGRESS_KEY: &str = "pullProgress";
 pub struct Remote {
     runtime: RuntimeServiceClient<Channel>,
     images: ImageServiceClient<Channel>,
+    timeout: Duration,
 }
 
 impl Remote {
@@ -35,7 +36,22 @@ impl Remote {
         Ok(Self {
             runtime: RuntimeServiceClient::new(channel.clone()).max_decoding_message_size(max),
             images: ImageServiceClient::new(channel).max_decoding_message_size(max),
+            timeout: limits::CRI_TIMEOUT,
         })
+    }
+
+    /// Sets the timeout of ordinary requests, like the kubelet's `runtimeRequestTimeout`. `None` keeps it.
+    #[must_use]
+    pub fn with_timeout(self, timeout: Option<Duration>) -> Self {
+        Self { timeout: timeout.unwrap_or(self.timeout), ..self }
+    }
+
+    /// Awaits an ordinary request. Boxed because futures hold their requests, some of which are large.
+    async fn request<T>(
+        &self,
+        call: impl Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
+    ) -> Result<T> {
+        Box::pin(bounded(self.timeout, call)).await
     }
 }
 
@@ -67,14 +83,6 @@ async fn bounded<T>(
     }
 }
 
-/// Awaits a call with the default timeout. Boxed because futures hold their requests, some of which are
-/// large.
-async fn with_default_timeout<T>(
-    call: impl Future<Output = std::result::Result<tonic::Response<T>, tonic::Status>>,
-) -> Result<T> {
-    Box::pin(bounded(limits::CRI_TIMEOUT, call)).await
-}
-
 fn missing(what: &str) -> Error {
     Error::new(Kind::Failed, format!("the runtime response is missing {what}"))
 }
@@ -95,24 +103,24 @@ fn image_spec(name: &str) -> Option<v1::ImageSpec> {
 #[async_trait]
 impl Runtime for Remote {
     async fn version(&self) -> Result<v1::VersionResponse> {
-        with_default_timeout(self.runtime.clone().version(v1::VersionRequest { version: "v1".into() })).await
+        self.request(self.runtime.clone().version(v1::VersionRequest { version: "v1".into() })).await
     }
 
     async fn status(&self) -> Result<v1::RuntimeStatus> {
         let response =
-            with_default_timeout(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
+            self.request(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
         response.status.ok_or_else(|| missing("a status"))
     }
 
     async fn handlers(&self) -> Result<Vec<v1::RuntimeHandler>> {
         let response =
-            with_default_timeout(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
+            self.request(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
         Ok(response.runtime_handlers)
     }
 
     async fn features(&self) -> Result<v1::RuntimeFeatures> {
         let response =
-            with_default_timeout(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
+            self.request(self.runtime.clone().status(v1::StatusRequest { verbose: false })).await?;
         Ok(response.features.unwrap_or_default())
     }
 
@@ -120,38 +128,36 @@ impl Runtime for Remote {
         let network_config = Some(v1::NetworkConfig { pod_cidr: cidr.into() });
         let runtime_config = Some(v1::RuntimeConfig { network_config });
         let request = v1::UpdateRuntimeConfigRequest { runtime_config };
-        with_default_timeout(self.runtime.clone().update_runtime_config(request)).await.map(|_| ())
+        self.request(self.runtime.clone().update_runtime_config(request)).await.map(|_| ())
     }
 
     async fn run_sandbox(&self, config: v1::PodSandboxConfig, handler: &str) -> Result<String> {
         let request = v1::RunPodSandboxRequest { config: Some(config), runtime_handler: handler.into() };
         // Upstream doubles the timeout here, because network setup can be slow.
         let call = async { self.runtime.clone().run_pod_sandbox(request).await };
-        Ok(Box::pin(bounded(limits::CRI_TIMEOUT * 2, call)).await?.pod_sandbox_id)
+        Ok(Box::pin(bounded(self.timeout * 2, call)).await?.pod_sandbox_id)
     }
 
     async fn stop_sandbox(&self, id: &str) -> Result<()> {
         let request = v1::StopPodSandboxRequest { pod_sandbox_id: id.into() };
-        ignore_not_found(with_default_timeout(self.runtime.clone().stop_pod_sandbox(request)).await)
-            .map(|_| ())
+        ignore_not_found(self.request(self.runtime.clone().stop_pod_sandbox(request)).await).map(|_| ())
     }
 
     async fn remove_sandbox(&self, id: &str) -> Result<()> {
         let request = v1::RemovePodSandboxRequest { pod_sandbox_id: id.into() };
-        ignore_not_found(with_default_timeout(self.runtime.clone().remove_pod_sandbox(request)).await)
-            .map(|_| ())
+        ignore_not_found(self.request(self.runtime.clone().remove_pod_sandbox(request)).await).map(|_| ())
     }
 
     async fn sandbox_status(&self, id: &str) -> Result<v1::PodSandboxStatus> {
         let request = v1::PodSandboxStatusRequest { pod_sandbox_id: id.into(), verbose: false };
-        let response = with_default_timeout(self.runtime.clone().pod_sandbox_status(request)).await?;
+        let response = self.request(self.runtime.clone().pod_sandbox_status(request)).await?;
         response.status.ok_or_else(|| missing("a sandbox status"))
     }
 
     async fn list_sandboxes(&self, labels: Selector) -> Result<Vec<v1::PodSandbox>> {
         let filter = Some(v1::PodSandboxFilter { label_selector: labels, ..v1::PodSandboxFilter::default() });
         let request = v1::ListPodSandboxRequest { filter };
-        Ok(with_default_timeout(self.runtime.clone().list_pod_sandbox(request)).await?.items)
+        Ok(self.request(self.runtime.clone().list_pod_sandbox(request)).await?.items)
     }
 
     async fn create_container(
@@ -166,12 +172,12 @@ impl Runtime for Remote {
             sandbox_config: Some(sandbox),
         };
         let call = async { self.runtime.clone().create_container(request).await };
-        Ok(Box::pin(with_default_timeout(call)).await?.container_id)
+        Ok(Box::pin(self.request(call)).await?.container_id)
     }
 
     async fn start_container(&self, id: &str) -> Result<()> {
         let request = v1::StartContainerRequest { container_id: id.into() };
-        with_default_timeout(self.runtime.clone().start_container(request)).await.map(|_| ())
+        self.request(self.runtime.clone().start_container(request)).await.map(|_| ())
     }
 
     async fn stop_container(&self, id: &str, grace_s: i64) -> Result<()> {
@@ -183,19 +189,18 @@ impl Runtime for Remote {
 
     async fn remove_container(&self, id: &str) -> Result<()> {
         let request = v1::RemoveContainerRequest { container_id: id.into() };
-        ignore_not_found(with_default_timeout(self.runtime.clone().remove_container(request)).await)
-            .map(|_| ())
+        ignore_not_found(self.request(self.runtime.clone().remove_container(request)).await).map(|_| ())
     }
 
     async fn list_containers(&self, labels: Selector) -> Result<Vec<v1::Container>> {
         let filter = Some(v1::ContainerFilter { label_selector: labels, ..v1::ContainerFilter::default() });
         let request = v1::ListContainersRequest { filter };
-        Ok(with_default_timeout(self.runtime.clone().list_containers(request)).await?.containers)
+        Ok(self.request(self.runtime.clone().list_containers(request)).await?.containers)
     }
 
     async fn container_status(&self, id: &str) -> Result<v1::ContainerStatus> {
         let request = v1::ContainerStatusRequest { container_id: id.into(), verbose: false };
-        let response = with_default_timeout(self.runtime.clone().container_status(request)).await?;
+        let response = self.request(self.runtime.clone().container_status(request)).await?;
         response.status.ok_or_else(|| missing("a container status"))
     }
 
@@ -205,7 +210,7 @@ impl Runtime for Remote {
             linux: Some(limits),
             ..v1::UpdateContainerResourcesRequest::default()
         };
-        with_default_timeout(self.runtime.clone().update_container_resources(request)).await.map(|_| ())
+        self.request(self.runtime.clone().update_container_resources(request)).await.map(|_| ())
     }
 
     async fn update_sandbox(&self, id: &str, limits: v1::LinuxContainerResources) -> Result<()> {
@@ -214,12 +219,12 @@ impl Runtime for Remote {
             resources: Some(limits),
             overhead: None,
         };
-        with_default_timeout(self.runtime.clone().update_pod_sandbox_resources(request)).await.map(|_| ())
+        self.request(self.runtime.clone().update_pod_sandbox_resources(request)).await.map(|_| ())
     }
 
     async fn reopen_log(&self, id: &str) -> Result<()> {
         let request = v1::ReopenContainerLogRequest { container_id: id.into() };
-        with_default_timeout(self.runtime.clone().reopen_container_log(request)).await.map(|_| ())
+        self.request(self.runtime.clone().reopen_container_log(request)).await.map(|_| ())
     }
 
     async fn exec_sync(
@@ -230,7 +235,7 @@ impl Runtime for Remote {
     ) -> Result<v1::ExecSyncResponse> {
         let request = v1::ExecSyncRequest { container_id: id.into(), cmd: command, timeout: timeout_s };
         let limit = match u64::try_from(timeout_s) {
-            Ok(seconds) if seconds > 0 => Duration::from_secs(seconds) + limits::CRI_TIMEOUT,
+            Ok(seconds) if seconds > 0 => Duration::from_secs(seconds) + self.timeout,
             // As in the kubelet, a lifecycle hook is bounded only by the termination of its pod.
             _ => Duration::MAX,
         };
@@ -239,20 +244,20 @@ impl Runtime for Remote {
     }
 
     async fn exec(&self, request: v1::ExecRequest) -> Result<String> {
-        Ok(with_default_timeout(self.runtime.clone().exec(request)).await?.url)
+        Ok(self.request(self.runtime.clone().exec(request)).await?.url)
     }
 
     async fn attach(&self, request: v1::AttachRequest) -> Result<String> {
-        Ok(with_default_timeout(self.runtime.clone().attach(request)).await?.url)
+        Ok(self.request(self.runtime.clone().attach(request)).await?.url)
     }
 
     async fn port_forward(&self, request: v1::PortForwardRequest) -> Result<String> {
-        Ok(with_default_timeout(self.runtime.clone().port_forward(request)).await?.url)
+        Ok(self.request(self.runtime.clone().port_forward(request)).await?.url)
     }
 
     async fn container_stats(&self) -> Result<Vec<v1::ContainerStats>> {
         let request = v1::ListContainerStatsRequest { filter: None };
-        let mut stats = with_default_timeout(self.runtime.clone().list_container_stats(request)).await?.stats;
+        let mut stats = self.request(self.runtime.clone().list_container_stats(request)).await?.stats;
         // Runtimes also list containers that are not running, with only their disk usage.
         stats.retain(|stats| stats.cpu.is_some() || stats.memory.is_some());
         Ok(stats)
@@ -260,7 +265,7 @@ impl Runtime for Remote {
 
     async fn sandbox_stats(&self) -> Result<Vec<v1::PodSandboxStats>> {
         let request = v1::ListPodSandboxStatsRequest { filter: None };
-        Ok(with_default_timeout(self.runtime.clone().list_pod_sandbox_stats(request)).await?.stats)
+        Ok(self.request(self.runtime.clone().list_pod_sandbox_stats(request)).await?.stats)
     }
 
     async fn events(&self) -> Result<Events> {
@@ -277,14 +282,15 @@ impl Runtime for Remote {
     }
 
     async fn list_images(&self) -> Result<Vec<v1::Image>> {
-        Ok(with_default_timeout(self.images.clone().list_images(v1::ListImagesRequest { filter: None }))
+        Ok(self
+            .request(self.images.clone().list_images(v1::ListImagesRequest { filter: None }))
             .await?
             .images)
     }
 
     async fn image(&self, name: &str) -> Result<Option<v1::Image>> {
         let request = v1::ImageStatusRequest { image: image_spec(name), verbose: false };
-        Ok(with_default_timeout(self.images.clone().image_status(request)).await?.image)
+        Ok(self.request(self.images.clone().image_status(request)).await?.image)
     }
 
     async fn pull_image(
@@ -303,16 +309,16 @@ impl Runtime for Remote {
 
     async fn pull_progress(&self, name: &str) -> Result<Option<PullProgress>> {
         let request = v1::ImageStatusRequest { image: image_spec(name), verbose: true };
-        let info = with_default_timeout(self.images.clone().image_status(request)).await?.info;
+        let info = self.request(self.images.clone().image_status(request)).await?.info;
         Ok(info.get(PULL_PROGRESS_KEY).and_then(|text| serde_json::from_str(text).ok()))
     }
 
     async fn remove_image(&self, id: &str) -> Result<()> {
         let request = v1::RemoveImageRequest { image: image_spec(id) };
-        ignore_not_found(with_default_timeout(self.images.clone().remove_image(request)).await).map(|_| ())
+        ignore_not_found(self.request(self.images.clone().remove_image(request)).await).map(|_| ())
     }
 
     async fn image_fs(&self) -> Result<v1::ImageFsInfoResponse> {
-        with_default_timeout(self.images.clone().image_fs_info(v1::ImageFsInfoRequest {})).await
+        self.request(self.images.clone().image_fs_info(v1::ImageFsInfoRequest {})).await
     }
 }

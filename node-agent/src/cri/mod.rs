@@ -17,3 +17,20 @@ pub(crate) async fn is_running(runtime: &dyn Runtime, id: &str) -> bool {
         Err(e) => e.kind != Kind::NotFound,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{Kind, Remote, Runtime as _};
+
+    #[tokio::test]
+    async fn a_request_fails_after_the_configured_timeout() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("runtime.sock");
+        let _silent = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+        let runtime = Remote::new(&socket).unwrap().with_timeout(Some(Duration::from_millis(10)));
+        let outcome = tokio::time::timeout(Duration::from_secs(60), runtime.version()).await.unwrap();
+        assert_eq!(outcome.unwrap_err().kind, Kind::Timeout);
+    }
+}

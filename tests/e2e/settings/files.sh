@@ -58,7 +58,7 @@ settings agent agent.json <<END
 	"nodeStatusUpdateFrequency": "5s", "nodeStatusReportFrequency": "1m", "nodeStatusMaxImages": -1,
 	"nodeLeaseDurationSeconds": 20, "resolvConf": "/etc/resolv.conf", "mergeDefaultEvictionSettings": false,
 	"registerWithTaints": [{"key": "spare", "effect": "PreferNoSchedule"}], "shutdownGracePeriod": "0s",
-	"shutdownGracePeriodCriticalPods": "0s",
+	"shutdownGracePeriodCriticalPods": "0s", "runtimeRequestTimeout": "5m",
 	"evictionHard": {"memory.available": "1Mi"}, "evictionSoft": {"memory.available": "2Mi"},
 	"evictionSoftGracePeriod": {"memory.available": "1m30s"}, "evictionMaxPodGracePeriod": 5,
 	"evictionMinimumReclaim": {"memory.available": "1Mi"}, "evictionPressureTransitionPeriod": "1m",

@@ -256,7 +256,8 @@ impl Wiring<'_> {
             ContainerRuntime::External { socket } => (socket, None),
         };
         let (objects, proxy_health, outages) = (objects.clone(), health.clone(), health.outages());
-        let runtime = Arc::new(cri::Remote::new(&socket).map_err(Error::Cri)?);
+        let runtime =
+            Arc::new(cri::Remote::new(&socket).map_err(Error::Cri)?.with_timeout(options.runtime_timeout()?));
         let tunnels = Arc::new(tunnel::Tunnels::new(options, informers, runtime.clone()));
         let volume_engine = volumes::engine(options, informers);
         let (counted, tunneled) = (tunnels.clone(), tunnels.agent.clone());

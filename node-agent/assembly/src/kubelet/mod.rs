@@ -68,6 +68,10 @@ impl Options {
         })
     }
 
+    pub(crate) fn runtime_timeout(&self) -> Result<Option<Duration>, Error> {
+        period("runtimeRequestTimeout", &self.runtime_request_timeout)
+    }
+
     fn taints(&self) -> Result<Vec<Taint>, Error> {
         let text = |taint: &Taint| {
             format!("{}={}:{}", taint.key, taint.value.as_deref().unwrap_or_default(), taint.effect)
