@@ -93,6 +93,11 @@ impl Options {
     /// Returns the whole shutdown grace period, and the part for critical pods.
     fn shutdown_periods(&self) -> Result<(Duration, Duration), Error> {
         let given = duration("shutdownGracePeriod", &self.shutdown_grace_period)?;
+        if !self.shutdown_grace_period_by_pod_priority.is_empty()
+            && given.is_some_and(|given| !given.is_zero())
+        {
+            return Err(Error::options("set either shutdownGracePeriod or shutdownGracePeriodByPodPriority"));
+        }
         let whole = given.unwrap_or(Duration::from_secs(self.shutdown_grace_period_seconds));
         match duration("shutdownGracePeriodCriticalPods", &self.shutdown_grace_period_critical_pods)? {
             Some(critical) if critical > whole => {
@@ -179,6 +184,10 @@ mod tests {
             (json!({"maxPods": "many"}), "maxPods: invalid type"),
             (json!({"maxPods": 1, "podsMax": 2}), "duplicate field"),
             (json!({"nodeStatusUpdateFrequency": "10"}), "nodeStatusUpdateFrequency: "),
+            (
+                json!({"shutdownGracePeriod": "5s", "shutdownGracePeriodByPodPriority": [{"priority": 0}]}),
+                "either",
+            ),
             (json!({"nodeStatusMaxImages": -2}), "-1 or more"),
             (json!({"registerWithTaints": [{"key": "gpu"}]}), "the taint gpu"),
             (json!({"crashLoopBackOff": {"maxContainerRestartPeriod": "6m"}}), "between 1s and 5m"),
