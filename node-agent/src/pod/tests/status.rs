@@ -135,7 +135,8 @@ fn containers_share_the_space_for_termination_messages() {
 
 #[test]
 fn every_pod_reports_its_total_resources() {
-    let a = json!({"name": "a", "resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "1", "memory": "1Mi"}}});
+    let a = json!({"name": "a", "resources": {"requests": {"cpu": "1"},
+        "limits": {"cpu": "1", "memory": "1Mi"}}});
     let b = json!({"name": "b", "resources": {"limits": {"cpu": "2"}, "requests": {"cpu": "1"}}});
     let status = first(&pod(json!({"overhead": {"example.com/x": "1"}, "containers": [a, b]})), "");
     let requests = json!({"cpu": "2", "example.com/x": "1"});
@@ -153,7 +154,8 @@ fn resize_conditions_keep_their_generations_and_end_with_the_pod() {
     let earlier = "2020-01-01T00:00:00Z";
     let last = json!({"conditions": [
         {"type": "PodResizeInProgress", "status": "True", "observedGeneration": 2},
-        {"type": "PodResizePending", "status": "True", "reason": "Deferred", "lastTransitionTime": earlier}]});
+        {"type": "PodResizePending", "status": "True", "reason": "Deferred",
+            "lastTransitionTime": earlier}]});
     let status = generate(&pod, &observe(&pod, true, "a"), &memory, &last);
     assert_eq!(condition(&status, "PodResizeInProgress").unwrap()["observedGeneration"], 2);
     let pending = condition(&status, "PodResizePending").unwrap();
