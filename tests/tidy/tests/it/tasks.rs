@@ -13,8 +13,6 @@ const ALLOWED: &[(&str, &str)] = &[
     ("raft/src/adapter/logging.rs", SPAWN),
     // Raft's router also retries as soon as the leader changes, and a longer delay would slow a failover.
     ("raft/src/routing/mod.rs", FIXED_DELAY),
-    // A pod worker does not count the failures of each runtime action.
-    ("node-agent/src/pod/worker/actions.rs", FIXED_DELAY),
     // Fault injection must be reproducible from its seed, so it uses no jitter.
     ("control-plane/chaos/", FIXED_DELAY),
     ("control-plane/test-commands/src/chaos/", FIXED_DELAY),
