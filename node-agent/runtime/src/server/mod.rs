@@ -5,6 +5,7 @@
 //! | [`record`] | on-disk state |
 //! | [`sandbox`] | pods: namespaces, network, shim |
 //! | [`container`] | container lifecycle |
+//! | [`deadline`] | the client's timeout |
 //! | [`follow`] | watching shims, and adopting them after a restart |
 //! | [`imports`] | image directories and `kontiki image` requests |
 //! | [`stats`] | resource usage of pods and containers |
@@ -12,6 +13,7 @@
 //! | [`runtime_service`], [`image_service`] | thin gRPC adapters |
 
 mod container;
+mod deadline;
 mod follow;
 mod image_service;
 mod imports;
@@ -148,6 +150,9 @@ impl Server {
         let service = runtime_service::Service { runtime: runtime.clone() };
         let served = tonic::transport::Server::builder()
             .http2_max_pending_accept_reset_streams(Some(http_client::server::RESETS_PENDING_MAX))
+            .layer(tower::layer::layer_fn(|routes: tonic::service::Routes| {
+                tower::service_fn(move |request| deadline::call(routes.clone(), request))
+            }))
             .add_service(RuntimeServiceServer::new(service).max_decoding_message_size(SHIM_MESSAGE_BYTES_MAX))
             .add_service(ImageServiceServer::new(image_service::Service { runtime: runtime.clone() }))
             .serve_with_incoming_shutdown(

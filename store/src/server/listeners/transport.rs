@@ -7,9 +7,9 @@
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
-use http::{HeaderMap, Request, Response};
+use http::{Request, Response};
+use http_client::server::grpc_timeout;
 use hyper::body::Incoming;
 use hyper::service::Service;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -102,49 +102,5 @@ impl Future for WithTimeout {
         ready!(timeout.as_mut().poll(context));
         let late = Status::deadline_exceeded("the client's deadline was exceeded");
         Poll::Ready(Ok(late.into_http::<Body>().map(ResponseBody::from)))
-    }
-}
-
-/// Parses the `grpc-timeout` header: up to eight digits and a unit, as
-/// [gRPC](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md) specifies. A malformed value means
-/// no timeout.
-fn grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get("grpc-timeout")?.to_str().ok()?;
-    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let is_number = (1..=8).contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_digit());
-    let number = digits.parse().ok().filter(|_| is_number)?;
-    match unit {
-        "H" => Some(Duration::from_secs(number * 3600)),
-        "M" => Some(Duration::from_secs(number * 60)),
-        "S" => Some(Duration::from_secs(number)),
-        "m" => Some(Duration::from_millis(number)),
-        "u" => Some(Duration::from_micros(number)),
-        "n" => Some(Duration::from_nanos(number)),
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_timeout_of_a_client_is_read_in_every_unit() {
-        let given = |text: &str| {
-            let mut headers = HeaderMap::new();
-            headers.insert("grpc-timeout", text.parse().unwrap());
-            grpc_timeout(&headers)
-        };
-        let seconds = Duration::from_secs;
-        assert_eq!(given("2H"), Some(seconds(7200)));
-        assert_eq!(given("3M"), Some(seconds(180)));
-        assert_eq!(given("99999999S"), Some(seconds(99_999_999)));
-        assert_eq!(given("82m"), Some(Duration::from_millis(82)));
-        assert_eq!(given("5u"), Some(Duration::from_micros(5)));
-        assert_eq!(given("0n"), Some(Duration::ZERO));
-        for nonsense in ["", "S", "1", "1s", "-1S", "+1S", "123456789S", "1 S", "1.5S"] {
-            assert_eq!(given(nonsense), None, "{nonsense}");
-        }
-        assert_eq!(grpc_timeout(&HeaderMap::new()), None);
     }
 }
