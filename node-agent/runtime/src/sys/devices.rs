@@ -40,15 +40,16 @@ const ALL: u32 = 7;
 
 /// The character devices that every container may use, as in other runtimes. `mknod` is allowed for all
 /// devices, because creating a device file grants no access to the device.
-const ALWAYS: [(u32, Option<u32>); 8] = [
-    (1, Some(3)), // null
-    (1, Some(5)), // zero
-    (1, Some(7)), // full
-    (1, Some(8)), // random
-    (1, Some(9)), // urandom
-    (5, Some(0)), // tty
-    (5, Some(2)), // ptmx
-    (136, None),  // terminals
+const ALWAYS: [(u32, Option<u32>); 9] = [
+    (1, Some(3)),    // null
+    (1, Some(5)),    // zero
+    (1, Some(7)),    // full
+    (1, Some(8)),    // random
+    (1, Some(9)),    // urandom
+    (5, Some(0)),    // tty
+    (5, Some(2)),    // ptmx
+    (10, Some(200)), // net/tun
+    (136, None),     // terminals
 ];
 
 /// Applies OCI device rules to a cgroup: a deny-all rule followed by allow rules. No program is attached if a
@@ -243,6 +244,12 @@ mod tests {
             Path::new(line.split(' ').nth(4)?).join(format!("kontiki-devices-{}", std::process::id()));
         std::fs::create_dir(&group).ok()?;
         Some(group)
+    }
+
+    #[test]
+    fn every_container_can_use_the_tun_device() {
+        let tun = AllowedDevice { kind: KINDS[1].1, major: Some(10), minor: Some(200), access: ALL };
+        assert!(allowed(&[]).contains(&tun));
     }
 
     #[test]
