@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use super::filter::Instruction;
 use super::profile::{Action, Condition, Operator, Profile, Rule};
-use super::syscalls::{Architecture, HOST_ARCHITECTURES, first_unknown_number, number};
+use super::syscalls::{Architecture, HOST_ARCHITECTURES, number};
 use crate::error::{Error, Result};
 
 /// The kernel's maximum BPF program length, in instructions.
@@ -121,10 +121,10 @@ fn ranges(profile: &Profile, architecture: Architecture) -> Result<Vec<(u32, Ver
     let plain = |otherwise| Verdict { rules: Vec::new(), otherwise };
     let default = result(profile.default_action(), profile.default_errno_ret());
     let unknown = match profile.default_action() {
-        Action::ScmpActErrno => result(Action::ScmpActErrno, Some(NO_SUCH_CALL)),
-        _ => default,
+        Action::ScmpActAllow | Action::ScmpActLog | Action::ScmpActTrace => default,
+        _ => result(Action::ScmpActErrno, Some(NO_SUCH_CALL)),
     };
-    let newer = first_unknown_number(architecture);
+    let newer = first_newer_number(profile, architecture);
     let gap = |number: u32| plain(if number >= newer { unknown } else { default });
     let mut starts = BTreeMap::from([(0, plain(default)), (newer, plain(unknown))]);
     if architecture == Architecture::X86_64 {
@@ -141,6 +141,15 @@ fn ranges(profile: &Profile, architecture: Architecture) -> Result<Vec<(u32, Ver
         }
     }
     Ok(ranges)
+}
+
+/// Returns the first number above all system calls that a profile names. Its author cannot have known those
+/// calls, so they must appear unimplemented: glibc falls back from `clone3` to `clone` only after `ENOSYS`.
+fn first_newer_number(profile: &Profile, architecture: Architecture) -> u32 {
+    const PRIVATE_TO_ARM: u32 = 0x0f_0000;
+    let names = profile.syscalls().iter().flatten().flat_map(Rule::names);
+    let numbers = names.filter_map(|name| number(architecture, name));
+    numbers.filter(|number| *number < PRIVATE_TO_ARM).max().map_or(X32, |last| last + 1)
 }
 
 /// A system call's conditional rules, and its unconditional action, if any.
@@ -429,6 +438,21 @@ mod tests {
                 let expected = if holds(argument) { ALLOW } else { REFUSE };
                 assert_eq!(evaluate(&profile, "read", argument), expected, "{op:?} {argument:#x}");
             }
+        }
+    }
+
+    #[test]
+    fn calls_that_are_newer_than_a_profile_appear_unimplemented() {
+        const LOG: u32 = 0x7ffc_0000;
+        for (action, older, newer) in [
+            (Action::ScmpActErrno, REFUSE, NONE),
+            (Action::ScmpActKill, 0, NONE),
+            (Action::ScmpActLog, LOG, LOG),
+        ] {
+            let mut profile = profile::deny_except(vec![profile::rule(&["statx"], Action::ScmpActAllow)]);
+            profile.set_default_action(action);
+            let verdicts = ["mount", "statx", "clone3"].map(|name| evaluate(&profile, name, 0));
+            assert_eq!(verdicts, [older, ALLOW, newer], "{action:?}");
         }
     }
 

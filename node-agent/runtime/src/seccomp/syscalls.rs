@@ -64,10 +64,3 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
 pub fn number(architecture: Architecture, name: &str) -> Option<u32> {
     TABLE.get(name)?[architecture as usize]
 }
-
-/// Returns the first system call number above all those in `data/syscalls.txt`, ignoring ARM's private range.
-pub fn first_unknown_number(architecture: Architecture) -> u32 {
-    const PRIVATE_TO_ARM: u32 = 0x0f_0000;
-    let all = TABLE.values().filter_map(|row| row[architecture as usize]);
-    all.filter(|number| *number < PRIVATE_TO_ARM).max().map_or(0, |last| last + 1)
-}
