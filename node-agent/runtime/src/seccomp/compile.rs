@@ -165,6 +165,10 @@ fn verdicts(profile: &Profile, architecture: Architecture, default: u32) -> Resu
         if let Some(wrong) = conditions.iter().find(|condition| condition.index() >= ARGUMENTS) {
             return Err(Error::Invalid(format!("invalid system call argument index {}", wrong.index())));
         }
+        // As in runc, a rule that repeats the default does not override another rule for the same call.
+        if action == default {
+            continue;
+        }
         // Ignore unknown names, which belong to other architectures or newer kernels.
         for (name, number) in rule.names().iter().filter_map(|name| Some((name, number(architecture, name)?)))
         {
@@ -454,6 +458,23 @@ mod tests {
             let verdicts = ["mount", "statx", "clone3"].map(|name| evaluate(&profile, name, 0));
             assert_eq!(verdicts, [older, ALLOW, newer], "{action:?}");
         }
+    }
+
+    #[test]
+    fn a_rule_that_repeats_the_default_action_has_no_effect() {
+        let rules =
+            [Action::ScmpActAllow, Action::ScmpActErrno].map(|action| profile::rule(&["mount"], action));
+        let mut profile = profile::deny_except(rules.into());
+        assert_eq!(evaluate(&profile, "mount", 0), ALLOW);
+        assert_eq!(evaluate(profile.set_default_action(Action::ScmpActAllow), "mount", 0), REFUSE);
+    }
+
+    #[test]
+    fn an_omitted_index_or_value_is_zero() {
+        let text = r#"{"defaultAction": "SCMP_ACT_ERRNO", "syscalls": [
+            {"names": ["personality"], "action": "SCMP_ACT_ALLOW", "args": [{"op": "SCMP_CMP_EQ"}]}]}"#;
+        let profile = profile::parse(text.as_bytes()).unwrap();
+        assert_eq!([0, 8].map(|first| evaluate(&profile, "personality", first)), [ALLOW, REFUSE]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! The seccomp profile format: the `linux.seccomp` section of the OCI runtime specification, also used for
 //! `Localhost` profile files.
 
+use libcontainer::oci_spec::runtime::LinuxSeccompArgBuilder;
 pub use libcontainer::oci_spec::runtime::{
     LinuxSeccomp as Profile, LinuxSeccompAction as Action, LinuxSeccompArg as Condition,
     LinuxSeccompOperator as Operator, LinuxSyscall as Rule,
@@ -12,13 +13,50 @@ pub fn parse(text: &[u8]) -> serde_json::Result<Profile> {
     #[derive(Deserialize)]
     struct File {
         architectures: Option<Vec<String>>,
+        syscalls: Option<Vec<FileRule>>,
         #[serde(flatten)]
         profile: Profile,
     }
-    let File { architectures, mut profile } = api::json::from_slice(text)?;
+    let File { architectures, syscalls, mut profile } = api::json::from_slice(text)?;
+    profile.set_syscalls(syscalls.map(|rules| rules.into_iter().map(FileRule::into_rule).collect()));
     let known = architectures.map(|names| names.iter().filter_map(|name| name.parse().ok()).collect());
     profile.set_architectures(known);
     Ok(profile)
+}
+
+/// A rule in a profile file.
+#[derive(Deserialize)]
+struct FileRule {
+    args: Option<Vec<FileCondition>>,
+    #[serde(flatten)]
+    rule: Rule,
+}
+
+/// A condition in a profile file. Tools that are written in Go omit zeros.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct FileCondition {
+    #[serde(default)]
+    index: usize,
+    #[serde(default)]
+    value: u64,
+    value_two: Option<u64>,
+    op: Operator,
+}
+
+impl FileRule {
+    fn into_rule(self) -> Rule {
+        let Self { args, mut rule } = self;
+        let condition = |FileCondition { index, value, value_two, op }| {
+            let mut builder = LinuxSeccompArgBuilder::default().index(index).value(value).op(op);
+            if let Some(value_two) = value_two {
+                builder = builder.value_two(value_two);
+            }
+            builder.build().expect("every field has a default")
+        };
+        rule.set_args(args.map(|args| args.into_iter().map(condition).collect()));
+        rule
+    }
 }
 
 /// Returns a profile that denies the system calls that match no rule.
