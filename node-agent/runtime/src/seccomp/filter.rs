@@ -23,7 +23,8 @@ impl Filter {
     /// Compiles a profile.
     pub fn of(profile: &Profile) -> Result<Self> {
         let mut flags = 0;
-        for flag in profile.flags().iter().flatten() {
+        // Without this flag, kernels before 5.16 slow the process down with speculation mitigations.
+        for flag in profile.flags().as_deref().unwrap_or(&[Flag::SeccompFilterFlagSpecAllow]) {
             flags |= match flag {
                 // A no-op, because the process is single-threaded when the filter is installed.
                 Flag::SeccompFilterFlagTsync => 0,
@@ -74,5 +75,12 @@ mod tests {
         let (refused, status) = limited.join().unwrap();
         assert_eq!(refused, Err(nix::errno::Errno::EPERM));
         assert!(status.contains("Seccomp:\t2"), "{status}");
+    }
+
+    #[test]
+    fn speculation_is_allowed_unless_a_profile_lists_its_flags() {
+        let mut profile = Profile::default();
+        assert_eq!(Filter::of(&profile).unwrap().flags, 4);
+        assert_eq!(Filter::of(profile.set_flags(Some(Vec::new()))).unwrap().flags, 0);
     }
 }
