@@ -246,8 +246,10 @@ impl Shim {
         let log = params.log.clone().map(Log::open).transpose()?;
         let stdio = Stdio::prepare(params.tty, params.stdin, params.bundle.join("console.sock"))?;
         let plan = self.plan(&params)?;
-        let (filter, Plan { first, mut document, outcome, has_successor, may_trace }) = (plan.filter(), plan);
+        let (filter, Plan { mut first, mut document, outcome, has_successor, may_trace }) =
+            (plan.filter(), plan);
         self.has_tracer.set(self.has_tracer.get() || may_trace);
+        first.has_tracer = self.has_tracer.get();
         let outcome = Stream::new(outcome)?;
         let spec_mounts = document.mounts_mut().get_or_insert_default();
         procfs::check_mounts(&params.overlay.target, spec_mounts)?;

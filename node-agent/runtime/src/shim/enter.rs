@@ -92,7 +92,7 @@ impl Helper {
         // Even after a panic, the helper must not return to the shim's event loop.
         let _ = catch_unwind(AssertUnwindSafe(|| {
             let left = leave_shim(streams, &[write.as_fd(), container.as_fd()]);
-            reply(write.into(), left.and_then(|()| enter(entry, container.into())))
+            reply(write.into(), left.and_then(|()| enter(entry, container.into(), false)))
         }));
         // SAFETY: the process exits without running the destructors of the closed descriptors.
         unsafe { nix::libc::_exit(0) }
@@ -192,7 +192,7 @@ pub fn main(document: &str, reply_pipe: &str, container: &str) -> Result<()> {
     let (reply_pipe, container) = (take_descriptor(reply_pipe)?, take_descriptor(container)?);
     // The process that started the agent may have left descriptors open.
     close_all_but(&[reply_pipe.as_fd(), container.as_fd()])?;
-    reply(reply_pipe, files::read_json(Path::new(document)).and_then(|entry| enter(entry, container)))
+    reply(reply_pipe, files::read_json(Path::new(document)).and_then(|entry| enter(entry, container, true)))
 }
 
 fn reply(mut reply_pipe: File, started: Result<u32>) -> Result<()> {
@@ -213,7 +213,7 @@ fn take_descriptor(number: &str) -> Result<File> {
     Ok(File::from(descriptor))
 }
 
-fn enter(entry: Entry, container: File) -> Result<u32> {
+fn enter(entry: Entry, container: File, has_tracer: bool) -> Result<u32> {
     // Set the OOM score before the command starts, or the command's first children would inherit the
     // shim's OOM protection.
     adjust_oom_score(std::process::id().cast_signed(), entry.oom_score_adj);
@@ -229,14 +229,15 @@ fn enter(entry: Entry, container: File) -> Result<u32> {
         // As with the standard streams, the command's user must be able to reopen the terminal by path.
         own(terminal.as_fd(), process.user_on_host(users.as_ref()));
     }
-    process.drop_privileges(entry.filter.as_ref(), users.as_ref())?;
+    let (early, late) = process.assign_filter(entry.filter, has_tracer);
+    process.drop_privileges(early.as_ref(), users.as_ref())?;
     let mut command = process.command()?;
     let has_terminal = terminal.is_some();
     if let Some(terminal) = terminal {
         let copy = || terminal.try_clone().map_err(Error::system("copying a terminal"));
         command.stdin(copy()?).stdout(copy()?).stderr(terminal);
     }
-    process.start(command, has_terminal)
+    process.start(command, has_terminal, late)
 }
 
 /// The namespaces to join. The kernel joins them atomically and in the correct order.

@@ -54,6 +54,8 @@ pub struct InitExecutor {
     transition: Option<Rc<Transition>>,
     filter: Option<Filter>,
     has_terminal: bool,
+    /// Whether any container of the pod can have `CAP_SYS_PTRACE`.
+    pub has_tracer: bool,
     overmounts: Rc<Overmounts>,
     users: Option<Rc<UserNamespaceHandle>>,
     /// The existing PID namespace to join, if any.
@@ -116,6 +118,7 @@ impl Plan {
                 transition,
                 filter,
                 has_terminal,
+                has_tracer: true,
                 overmounts,
                 users,
                 joining,
@@ -185,7 +188,7 @@ impl Executor for InitExecutor {
 impl InitExecutor {
     /// Executes the container's command. Returns only on failure.
     fn run(&self) -> Result<()> {
-        self.close_files_and_drop_privileges()?;
+        self.close_files_and_drop_privileges(self.filter.as_ref())?;
         Err(self.process.not_started(&self.process.command()?.exec()))
     }
 
@@ -196,20 +199,21 @@ impl InitExecutor {
         if self.has_terminal {
             detach_terminal()?;
         }
-        self.close_files_and_drop_privileges()?;
-        let pid = self.process.start(self.process.command()?, self.has_terminal)?;
+        let (early, late) = self.process.assign_filter(self.filter.clone(), self.has_tracer);
+        self.close_files_and_drop_privileges(early.as_ref())?;
+        let pid = self.process.start(self.process.command()?, self.has_terminal, late)?;
         StartOutcome::Successor(pid.cast_signed())
             .send(&self.outcome)
             .map_err(Error::system("replying to the shim"))
     }
 
-    fn close_files_and_drop_privileges(&self) -> Result<()> {
+    fn close_files_and_drop_privileges(&self, filter: Option<&Filter>) -> Result<()> {
         // libcontainer only marks its descriptors close-on-exec, so close them now.
         let users = self.users.as_deref();
         let kept: Vec<_> =
             users.map(UserNamespaceHandle::file).into_iter().chain([self.outcome.as_fd()]).collect();
         close_all_but(&kept)?;
-        self.process.drop_privileges(self.filter.as_ref(), users)
+        self.process.drop_privileges(filter, users)
     }
 }
 

@@ -113,6 +113,18 @@ impl Process {
         Ok(())
     }
 
+    /// Assigns a filter either to [`Self::drop_privileges`] or to [`Self::start`], in this order.
+    ///
+    /// A strict profile denies the system calls that start a child, so the child installs the filter if it
+    /// can do so without capabilities. It is briefly unfiltered, which a tracer in the pod could exploit.
+    pub fn assign_filter(
+        &self,
+        filter: Option<Filter>,
+        has_tracer: bool,
+    ) -> (Option<Filter>, Option<Filter>) {
+        if self.0.no_new_privileges() == Some(true) && !has_tracer { (None, filter) } else { (filter, None) }
+    }
+
     /// Returns the process's UID as seen from the host.
     pub fn user_on_host(&self, users: Option<&UserNamespaceHandle>) -> Uid {
         let uid = Uid::from_raw(self.0.user().uid());
@@ -143,7 +155,7 @@ impl Process {
     /// Spawns the command in a new session and returns its PID. Exec failures are returned too, because
     /// `spawn` waits for the exec. `has_terminal` indicates that stdin is a terminal.
     #[expect(unsafe_code, reason = "a few system calls between fork and exec, in a process without threads")]
-    pub fn start(&self, mut command: Command, has_terminal: bool) -> Result<u32> {
+    pub fn start(&self, mut command: Command, has_terminal: bool, filter: Option<Filter>) -> Result<u32> {
         let begin = move || {
             // Start a new session, so that terminal signals reach only this process and its children.
             rustix::process::setsid()?;
@@ -151,9 +163,10 @@ impl Process {
                 // SAFETY: the standard input was opened just before, and stays open.
                 rustix::process::ioctl_tiocsctty(unsafe { BorrowedFd::borrow_raw(0) })?;
             }
-            Ok(())
+            // Only an error number can be passed to the parent.
+            filter.as_ref().map_or(Ok(()), Filter::install).map_err(|_| std::io::Error::last_os_error())
         };
-        // SAFETY: all are plain system calls; nothing is allocated and no lock is taken.
+        // SAFETY: this process has one thread, so the child inherits no held lock.
         unsafe { command.pre_exec(begin) };
         command.spawn().map(|child| child.id()).map_err(|error| self.not_started(&error))
     }

@@ -251,3 +251,28 @@ fn a_sandbox_without_its_pause_process_is_not_ready() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn a_seccomp_profile_need_not_allow_the_calls_that_start_a_process() {
+    on_a_node("strict", async |node| {
+        let rule = serde_json::json!({"names": ["setsid", "socketpair"], "action": "SCMP_ACT_ERRNO"});
+        let profile = serde_json::json!({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]});
+        std::fs::write(node.path("profile"), profile.to_string()).unwrap();
+        let options = NamespaceOption { pid: NamespaceMode::Pod.into(), ..NamespaceOption::default() };
+        let pod = node.run_pod(&sandbox_with(node, "strict", &options)).await;
+        let security = LinuxContainerSecurityContext {
+            namespace_options: Some(options),
+            no_new_privs: true,
+            seccomp: Some(SecurityProfile {
+                profile_type: security_profile::ProfileType::Localhost.into(),
+                localhost_ref: node.path("profile").display().to_string(),
+            }),
+            ..Default::default()
+        };
+        let check = "grep -q 'Seccomp:.2' /proc/self/status";
+        assert_eq!(node.run_to_exit(&pod, with(shell("init", check), security.clone())).await.exit_code, 0);
+        let id = node.run_container(&pod, with(shell("main", "sleep 1000"), security)).await;
+        assert_eq!(node.exec(&id, &["sh", "-c", check]).await, (String::new(), 0));
+        node.remove_pod(&pod).await;
+    });
+}
