@@ -1,5 +1,6 @@
 //! Pod sandboxes: namespaces, network and shim.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -321,6 +322,11 @@ impl Runtime {
             let attached = self.network.attach(&sandbox.id, &sandbox.pins.attached_network(), &pod).await?;
             sandbox.record.lock().addresses.clone_from(&attached.addresses);
             self.network.map_ports(&sandbox.id, &attached.addresses, &pod.port_mappings).await?;
+            if let Some(linux) = sandbox.config.linux.as_ref().filter(|linux| !linux.sysctls.is_empty()) {
+                let pins = sandbox.pins.clone();
+                let sysctls: BTreeMap<_, _> = linux.sysctls.clone().into_iter().collect();
+                blocking(move || pins.configure_interfaces(&sysctls)).await?;
+            }
         }
         self.start_shim(sandbox).await?;
         let record = sandbox.record.lock().clone();

@@ -119,20 +119,24 @@ impl Pins {
         }
         let created = match plan.users {
             Some(ids) => self.create_with_users(plan, ids, command),
-            None => std::thread::scope(|scope| {
-                let create =
-                    || plan.unshare_and_configure().and_then(|()| self.pin("/proc/thread-self/ns", plan));
-                std::thread::Builder::new()
-                    .spawn_scoped(scope, create)
-                    .map_err(Error::system("starting a thread to create the pod's namespaces"))?
-                    .join()
-                    .unwrap_or_else(|_| Err(Error::State("the namespace creation thread panicked".into())))
+            None => on_own_thread(|| {
+                plan.unshare_and_configure().and_then(|()| self.pin("/proc/thread-self/ns", plan))
             }),
         };
         if created.is_err() {
             self.remove()?;
         }
         created
+    }
+
+    /// Sets those of a pod's sysctls that apply to network interfaces, which must exist by now. Blocks the
+    /// calling thread.
+    pub fn configure_interfaces(&self, sysctls: &BTreeMap<String, String>) -> Result<()> {
+        on_own_thread(|| {
+            enter_network(&self.network())?;
+            let mut sysctls = sysctls.iter().filter(|(name, _)| is_for_interfaces(name));
+            sysctls.try_for_each(|(name, value)| set_sysctl(name, value))
+        })
     }
 
     fn create_with_users(&self, plan: &Plan, ids: Ids, command: &[String]) -> Result<()> {
@@ -218,7 +222,8 @@ impl Plan {
                 "sysctl {name:?} is not allowed, because the pod shares that namespace with the host"
             )));
         }
-        self.sysctls.iter().try_for_each(|(name, value)| set_sysctl(name, value))
+        let mut sysctls = self.sysctls.iter().filter(|(name, _)| !is_for_interfaces(name));
+        sysctls.try_for_each(|(name, value)| set_sysctl(name, value))
     }
 
     /// Allows unprivileged ping and low ports by default, as other runtimes do.
@@ -256,6 +261,22 @@ pub fn main() -> Result<()> {
 
 fn failed<E: Into<std::io::Error>>(error: E) -> Error {
     Error::system("creating the pod's user namespace")(error)
+}
+
+/// Runs `work` on a new thread, which may change its namespaces.
+fn on_own_thread(work: impl FnOnce() -> Result<()> + Send) -> Result<()> {
+    std::thread::scope(|scope| {
+        std::thread::Builder::new()
+            .spawn_scoped(scope, work)
+            .map_err(Error::system("starting a thread for the pod's namespaces"))?
+            .join()
+            .unwrap_or_else(|_| Err(Error::State("the thread for the pod's namespaces panicked".into())))
+    })
+}
+
+/// Whether a sysctl applies to network interfaces, as `net.ipv4.conf.eth0.rp_filter` does.
+fn is_for_interfaces(name: &str) -> bool {
+    name.starts_with("net.") && matches!(name.split('.').nth(2), Some("conf" | "neigh"))
 }
 
 fn pin(namespace: &Path, target: &Path) -> Result<()> {

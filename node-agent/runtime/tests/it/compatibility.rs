@@ -276,3 +276,16 @@ fn a_seccomp_profile_need_not_allow_the_calls_that_start_a_process() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn a_sysctl_can_name_the_interface_of_the_pod() {
+    on_a_node("sysctl", async |node| {
+        let mut sandbox = node.pod("default");
+        sandbox.linux.as_mut().unwrap().sysctls =
+            [("net.ipv4.conf.eth0.arp_ignore".into(), "2".into())].into();
+        let pod = node.run_pod(&sandbox).await;
+        let script = "exit $(cat /proc/sys/net/ipv4/conf/eth0/arp_ignore)";
+        assert_eq!(node.run_to_exit(&pod, shell("main", script)).await.exit_code, 2);
+        node.remove_pod(&pod).await;
+    });
+}
