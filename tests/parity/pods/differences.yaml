@@ -7,6 +7,9 @@ intended:
   - 'mount \S+: (tmpfs r[ow]),(relatime size=\w+) => \1,nosuid,nodev,\2'
   - 'mount \S+: tmpfs ro,relatime size=\w+ => tmpfs ro,nosuid,nodev,relatime'
   - 'mount \S+: (\w+ ro),(relatime.*) => \1,nosuid,nodev,noexec,\2'
+- reason: On cgroup v1, a privileged container's hierarchies keep the host's nosuid, nodev and noexec flags, which have no effect there.
+  shapes: .*privileged.*|host-(everything|read-only|not-recursive|slave|shared)
+  lines: ['mount /sys/fs/cgroup/\S+: (cgroup2? rw),nosuid,nodev,noexec,(.*) => \1,\2']
 - reason: A volume at /sys gives an unprivileged container no writable cgroups, and the runtime creates nothing inside it.
   shapes: host-sys|mount-at-sys
   lines: ['mount /sys/fs/cgroup\S*: .* => (cgroup ro,.*|\(absent\))', 'kubelet /volumes/\S+/v0/fs\S*: .* => \(absent\)']
@@ -66,9 +69,6 @@ known bug:
 - reason: Downward API volumes lack the annotations kubernetes.io/config.*, and escape control characters as Rust does.
   shapes: downward.*
   lines: ['\w+ \S+/a: .*kubernetes.io/config.seen.* => .*']
-- reason: The flags or the propagation of some of the runtime's own mounts differ.
-  shapes: .*privileged.*|ephemeral|host-(everything|read-only|not-recursive|slave|shared|dev-null)
-  lines: ['mount /(|proc\S*|sys/fs/cgroup/\S+): (\w+ r[ow]),.* => \2,.*']
 - reason: An emptyDir that no container mounts is still created.
   shapes: volume-unused
   lines: ['kubelet /volumes/kubernetes\.io~empty-dir(/v0)?: \(absent\) => d\S+ 0:0']

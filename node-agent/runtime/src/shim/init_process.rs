@@ -30,6 +30,8 @@ use libcontainer::oci_spec::runtime::{self as oci, LinuxNamespaceType, Spec, Use
 use libcontainer::workload::{Executor, ExecutorError, ExecutorValidationError};
 use nix::libc;
 use nix::sys::signal::{SigHandler, Signal, signal};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::mount::{MountPropagationFlags, mount_change};
 use rustix::thread::LinkNameSpaceType;
 
 use super::container::create_directory;
@@ -107,7 +109,8 @@ impl Plan {
             joining = Some(Rc::new(File::open(path).map_err(Error::file("opening", path))?.into()));
             let mounts = document.mounts_mut().iter_mut().flatten();
             for mount in mounts.filter(|mount| mount.typ().as_deref() == Some("proc")) {
-                *mount = bind(mount.destination(), &procfs, &["rbind", "nosuid", "noexec", "nodev"]);
+                *mount =
+                    bind(mount.destination(), &procfs, &["rbind", "rprivate", "nosuid", "noexec", "nodev"]);
             }
         }
         let (read, write) = pipe()?;
@@ -175,8 +178,8 @@ impl Executor for InitExecutor {
     /// Finishes the mounts. libcontainer calls this inside the new root before reporting the container as
     /// created, so incomplete mounts are never visible.
     fn validate(&self, _: &Spec) -> std::result::Result<(), ExecutorValidationError> {
-        self.overmounts
-            .apply()
+        finish_root()
+            .and_then(|()| self.overmounts.apply())
             .map_err(|error| ExecutorValidationError::ArgValidationError(error.chain()))?;
         // Create the working directory again, because a volume may hide the one that the shim created in the
         // image.
@@ -215,6 +218,13 @@ impl InitExecutor {
         close_all_but(&kept)?;
         self.process.drop_privileges(filter, users)
     }
+}
+
+/// Corrects two details in which libcontainer's root differs from runc's. `/dev` is still the runtime's tmpfs.
+fn finish_root() -> Result<()> {
+    // The link exists only if the kernel has `/proc/kcore`, and a volume may have taken its place.
+    let _ = renameat_with(CWD, "/dev/kcore", CWD, "/dev/core", RenameFlags::NOREPLACE);
+    mount_change("/", MountPropagationFlags::PRIVATE).map_err(Error::system("making the root private"))
 }
 
 /// Detaches from the controlling terminal, so that the command's session can acquire it.

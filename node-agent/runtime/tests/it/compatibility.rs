@@ -289,3 +289,21 @@ fn a_sysctl_can_name_the_interface_of_the_pod() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn the_root_and_proc_are_private_and_the_core_link_has_its_usual_name() {
+    on_a_node("private", async |node| {
+        let options = NamespaceOption { pid: NamespaceMode::Pod.into(), ..NamespaceOption::default() };
+        let pod = node.run_pod(&sandbox_with(node, "private", &options)).await;
+        let propagation = MountPropagation::PropagationHostToContainer.into();
+        let mounts = vec![Mount { propagation, ..host_mount("/volume", &node.path("volume")) }];
+        let security =
+            LinuxContainerSecurityContext { namespace_options: Some(options), ..Default::default() };
+        let config = ContainerConfig { mounts, ..with(shell("main", "sleep 1000"), security) };
+        let id = node.run_container(&pod, config).await;
+        let script = "grep -E ' /(proc)? r[ow][^ ]* master' /proc/self/mountinfo; ls /dev | grep core";
+        let expected = if Path::new("/proc/kcore").exists() { "core\n" } else { "" };
+        assert_eq!(node.exec(&id, &["sh", "-c", script]).await.0, expected);
+        node.remove_pod(&pod).await;
+    });
+}
