@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use api::quantity::Quantity;
-use k8s_openapi::api::core::v1::{Container, ResourceFieldSelector};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 
 use super::{Error, Facts};
-use crate::{resources, spec};
+use crate::{manifest, resources, spec};
 
 /// The node's allocatable resources, reported as the limits of containers that set none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub fn of_pod(facts: &Facts<'_>, path: &str) -> Result<String, Error> {
     if let Some((map, key)) = subscript(path) {
         let entries = match map {
             "metadata.labels" => spec::labels(&pod.metadata),
-            "metadata.annotations" => spec::annotations(&pod.metadata),
+            "metadata.annotations" => &annotations(pod),
             _ => return Err(Error::FieldPath(path.to_owned())),
         };
         return Ok(entries.get(key).cloned().unwrap_or_default());
@@ -36,7 +36,7 @@ pub fn of_pod(facts: &Facts<'_>, path: &str) -> Result<String, Error> {
         "metadata.namespace" => Ok(spec::namespace(pod).to_owned()),
         "metadata.uid" => Ok(spec::uid(pod).to_owned()),
         "metadata.labels" => Ok(format_map(spec::labels(&pod.metadata))),
-        "metadata.annotations" => Ok(format_map(spec::annotations(&pod.metadata))),
+        "metadata.annotations" => Ok(format_map(&annotations(pod))),
         "spec.nodeName" | "spec.host" => Ok(spec::of(pod).node_name.clone().unwrap_or_default()),
         "spec.serviceAccountName" => Ok(spec::of(pod).service_account_name.clone().unwrap_or_default()),
         "status.hostIP" => Ok(first(facts.host_ips)),
@@ -47,6 +47,19 @@ pub fn of_pod(facts: &Facts<'_>, path: &str) -> Result<String, Error> {
     }
 }
 
+/// Returns a pod's annotations with the two that a kubelet adds. The time is that of the pod's creation, so
+/// that it does not change when the agent restarts.
+fn annotations(pod: &Pod) -> BTreeMap<String, String> {
+    let mut all = spec::annotations(&pod.metadata).clone();
+    if !spec::is_static(pod) {
+        all.insert(manifest::SOURCE.into(), "api".into());
+    }
+    if let Some(created) = &pod.metadata.creation_timestamp {
+        all.insert(manifest::SEEN.into(), format!("{:.9}", created.0));
+    }
+    all
+}
+
 /// Splits a path such as `metadata.labels['app']` into the map and the key.
 fn subscript(path: &str) -> Option<(&str, &str)> {
     let (map, rest) = path.split_once("['")?;
@@ -55,7 +68,25 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
 
 /// Formats a map as sorted `key="value"` lines with Go-style quoting.
 fn format_map(map: &BTreeMap<String, String>) -> String {
-    map.iter().map(|(key, value)| format!("{key}={value:?}")).collect::<Vec<_>>().join("\n")
+    map.iter().map(|(key, value)| format!("{key}=\"{}\"", escape(value))).collect::<Vec<_>>().join("\n")
+}
+
+/// Escapes text so that Go's `strconv.Unquote` restores it.
+fn escape(text: &str) -> String {
+    // Rust and Go agree on what is printable, except that Rust escapes a combining mark that comes first.
+    let is_printable = |c: char| format!(" {c}").escape_debug().count() == 2;
+    let one = |c: char| match c {
+        '"' | '\\' | '\n' | '\r' | '\t' => c.escape_default().to_string(),
+        '\x07' => r"\a".to_owned(),
+        '\x08' => r"\b".to_owned(),
+        '\x0b' => r"\v".to_owned(),
+        '\x0c' => r"\f".to_owned(),
+        _ if c == '\'' || is_printable(c) => c.to_string(),
+        '\0'..='\x7f' => format!(r"\x{:02x}", u32::from(c)),
+        '\u{80}'..='\u{ffff}' => format!(r"\u{:04x}", u32::from(c)),
+        _ => format!(r"\U{:08x}", u32::from(c)),
+    };
+    text.chars().map(one).collect()
 }
 
 /// Returns a container's resource request or limit in units of the divisor, rounded up.

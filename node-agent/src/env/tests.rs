@@ -137,3 +137,17 @@ fn variables_cannot_grow_without_bound() {
 fn each_invalid_byte_is_replaced() {
     assert_eq!(super::text(b"a\xe2\x82b\xff"), "a\u{fffd}\u{fffd}b\u{fffd}");
 }
+
+#[test]
+fn annotations_include_the_source_and_are_quoted_as_in_go() {
+    let annotations = json!({"a": "\"'e\u{301}\n\0\x07\u{a0}\u{e0001}"});
+    let metadata = json!({"creationTimestamp": "2026-01-02T03:04:05Z", "annotations": annotations});
+    let pod: Pod = serde_json::from_value(json!({"metadata": metadata})).unwrap();
+    let facts = Facts { pod: &pod, pod_ips: &[], host_ips: &[], allocatable: &Allocatable::default() };
+    let expected = [
+        "a=\"\\\"'e\u{301}\\n\\x00\\a\\u00a0\\U000e0001\"",
+        r#"kubernetes.io/config.seen="2026-01-02T03:04:05.000000000Z""#,
+        r#"kubernetes.io/config.source="api""#,
+    ];
+    assert_eq!(super::field::of_pod(&facts, "metadata.annotations").unwrap(), expected.join("\n"));
+}

@@ -27,8 +27,8 @@ pub const SOURCE: &str = "kubernetes.io/config.source";
 pub const HASH: &str = "kubernetes.io/config.hash";
 /// Mirror pod annotation: the hash of the corresponding static pod.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
-/// Mirror pod annotation: when the agent created the mirror pod.
-const SEEN: &str = "kubernetes.io/config.seen";
+/// Annotation: when the pod or its mirror pod was created.
+pub const SEEN: &str = "kubernetes.io/config.seen";
 
 /// Returns the reasons for which the API would reject a new Pod.
 pub type Validate = fn(Value) -> Vec<Cause>;

@@ -66,9 +66,6 @@ older reference:
   lines: ["env A: 'a' => a"]
 
 known bug:
-- reason: Downward API volumes lack the annotations kubernetes.io/config.*, and escape control characters as Rust does.
-  shapes: downward.*
-  lines: ['\w+ \S+/a: .*kubernetes.io/config.seen.* => .*']
 - reason: An emptyDir that no container mounts is still created.
   shapes: volume-unused
   lines: ['kubelet /volumes/kubernetes\.io~empty-dir(/v0)?: \(absent\) => d\S+ 0:0']
