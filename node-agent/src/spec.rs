@@ -92,16 +92,18 @@ pub fn ephemeral(pod: &Pod) -> Vec<Container> {
 }
 
 /// Returns the volumes to set up. Like the kubelet, this omits volumes that no container uses, so they cannot
-/// keep the pod from starting. An emptyDir is always included, because `fileKeyRef` reads it without a mount.
+/// keep the pod from starting. A `fileKeyRef` uses its volume without a mount.
 pub fn needed_volumes(pod: &Pod) -> Vec<&Volume> {
     let ephemeral = ephemeral(pod);
     let mut used = BTreeSet::new();
     for container in init(pod).iter().chain(regular(pod)).chain(&ephemeral) {
         used.extend(container.volume_mounts.iter().flatten().map(|mount| &mount.name));
         used.extend(container.volume_devices.iter().flatten().map(|device| &device.name));
+        let sources = container.env.iter().flatten().filter_map(|variable| variable.value_from.as_ref());
+        used.extend(sources.filter_map(|source| source.file_key_ref.as_ref()).map(|file| &file.volume_name));
     }
     let all = of(pod).volumes.iter().flatten();
-    all.filter(|volume| volume.empty_dir.is_some() || used.contains(&volume.name)).collect()
+    all.filter(|volume| used.contains(&volume.name)).collect()
 }
 
 /// Returns an ephemeral container's `targetContainerName`, if set.

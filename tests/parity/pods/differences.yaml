@@ -64,8 +64,3 @@ older reference:
 - reason: Kubelet 1.34 keeps the quotes of a value in an environment file.
   shapes: env-file
   lines: ["env A: 'a' => a"]
-
-known bug:
-- reason: An emptyDir that no container mounts is still created.
-  shapes: volume-unused
-  lines: ['kubelet /volumes/kubernetes\.io~empty-dir(/v0)?: \(absent\) => d\S+ 0:0']

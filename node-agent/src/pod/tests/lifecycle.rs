@@ -40,7 +40,9 @@ async fn a_pod_starts_and_becomes_ready() {
 async fn a_start_is_measured_once_and_not_again_by_the_next_agent() {
     let mut node = Node::start().await;
     let volumes = json!([{"name": "scratch", "emptyDir": {}}]);
-    node.create(json!({"containers": [{"name": "web", "image": "web:1"}], "volumes": volumes})).await;
+    let web =
+        json!({"name": "web", "image": "web:1", "volumeMounts": [{"name": "scratch", "mountPath": "/v"}]});
+    node.create(json!({"containers": [web], "volumes": volumes})).await;
     node.wait_for_pod("ready", is_ready).await;
     node.stop_agent().await;
     node.start_agent();

@@ -83,7 +83,9 @@ async fn disk_pressure_removes_pod_files_and_the_pod_stays_terminated() {
     {
         let node = Node::start().await;
         let volumes = json!([{"name": "v", "emptyDir": {}}]);
-        node.create(json!({"restartPolicy": "Never", "volumes": volumes, "containers": [{"name": "web", "image": "web:1"}]})).await;
+        let web =
+            json!({"name": "web", "image": "web:1", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+        node.create(json!({"restartPolicy": "Never", "volumes": volumes, "containers": [web]})).await;
         let uid = node.wait_for_pod("ready", is_ready).await.metadata.uid.unwrap();
         let logs = node.dir.path().join(format!("logs/pods/default_p_{uid}"));
         let scratch = node.dir.path().join(format!("pods/{uid}/volumes/kubernetes.io~empty-dir/v"));

@@ -24,6 +24,7 @@ async fn a_deleted_pod_gets_its_grace_period_and_is_cleaned_up() {
     let spec = json!({
         "terminationGracePeriodSeconds": 7,
         "containers": [{"name": "web", "image": "web:1",
+            "volumeMounts": [{"name": "scratch", "mountPath": "/v"}],
             "lifecycle": {"preStop": {"exec": {"command": ["drain"]}}}}],
         "volumes": [{"name": "scratch", "emptyDir": {"medium": "Memory"}}],
     });

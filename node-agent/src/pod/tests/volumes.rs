@@ -171,7 +171,8 @@ async fn a_persistent_volume_can_grant_a_group() {
 async fn an_empty_dir_with_an_unknown_medium_is_refused() {
     let node = Node::start().await;
     let volumes = json!([{"name": "v", "emptyDir": {"medium": "memory"}}]);
-    node.create(json!({"containers": [{"name": "web", "image": "web:1"}], "volumes": volumes})).await;
+    let web = json!({"name": "web", "image": "web:1", "volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    node.create(json!({"containers": [web], "volumes": volumes})).await;
     node.wait_for_event("FailedMount", "unknown storage medium \"memory\"").await;
 }
 
@@ -210,4 +211,16 @@ async fn backup_tools_find_an_nfs_volume_under_its_name() {
     let uid = node.create(json!({"containers": [web], "volumes": volumes})).await.metadata.uid.unwrap();
     node.wait_for_pod("ready", is_ready).await;
     assert!(node.dir.path().join(format!("pods/{uid}/volumes/kubernetes.io~nfs/pv")).is_dir());
+}
+
+#[test]
+fn an_empty_dir_is_needed_only_if_a_container_uses_it() {
+    let file = json!({"fileKeyRef": {"volumeName": "env", "path": "a", "key": "A"}});
+    let volumes = ["unused", "env"].map(|name| json!({"name": name, "emptyDir": {}}));
+    let web = json!({"name": "web", "env": [{"name": "A", "valueFrom": file}]});
+    let pod = json!({"metadata": {}, "spec": {"containers": [web], "volumes": volumes}});
+    let pod = serde_json::from_value(pod).unwrap();
+    let needed: Vec<_> =
+        crate::spec::needed_volumes(&pod).iter().map(|volume| volume.name.as_str()).collect();
+    assert_eq!(needed, ["env"]);
 }
