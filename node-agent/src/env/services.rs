@@ -34,7 +34,7 @@ pub fn variables<'a>(
     budget: &Budget,
 ) -> Result<BTreeMap<String, String>, Exceeded> {
     let mut chosen: BTreeMap<&str, &Service> = BTreeMap::new();
-    for service in services {
+    for service in services.into_iter().filter(|service| cluster_ip(service).is_some()) {
         let name = service.metadata.name.as_deref().unwrap_or("");
         let from = service.metadata.namespace.as_deref().unwrap_or("");
         let master = from == MASTER_NAMESPACE && name == MASTER_NAME;
@@ -64,10 +64,7 @@ fn of_service(
     };
     let Some(spec) = &service.spec else { return Ok(()) };
     let ports = spec.ports.as_deref().unwrap_or(&[]);
-    let (Some(ip), Some(first)) = (spec.cluster_ip.as_deref(), ports.first()) else { return Ok(()) };
-    if ip.is_empty() || ip == "None" {
-        return Ok(());
-    }
+    let (Some(ip), Some(first)) = (cluster_ip(service), ports.first()) else { return Ok(()) };
     let prefix = upper(name);
     add(format!("{prefix}_SERVICE_HOST"), ip.to_owned())?;
     add(format!("{prefix}_SERVICE_PORT"), first.port.to_string())?;
@@ -86,6 +83,10 @@ fn of_service(
         add(format!("{link}_ADDR"), ip.to_owned())?;
     }
     Ok(())
+}
+
+fn cluster_ip(service: &Service) -> Option<&str> {
+    service.spec.as_ref()?.cluster_ip.as_deref().filter(|ip| !ip.is_empty() && *ip != "None")
 }
 
 fn url(address: &str, port: &ServicePort) -> String {
@@ -118,6 +119,7 @@ mod tests {
             service("shop", "my-db", "10.0.0.1"),
             service("other", "db", "10.0.0.2"),
             service("shop", "headless", "None"),
+            service("shop", "kubernetes", "None"),
             service("default", "kubernetes", "10.0.0.3"),
         ];
         let budget = |bytes| Budget::new("the variables", bytes);
