@@ -362,7 +362,7 @@ impl Start {
             let path = self.hosts_file(&pod_dir).map_err(ConfigError::HostsFile)?;
             mounts.push(file_mount("/etc/hosts", &path));
         }
-        let message_path = termination_path(container);
+        let message_path = volume::mounts::absolute(&termination_path(container));
         if !taken(&mounts, &message_path) {
             let path = termination_file(&pod_dir, &self.name, self.restarts);
             // The file must be writable by any container user.

@@ -209,7 +209,8 @@ pub fn devices(pod: &Pod, container: &Container, pod_dir: &Path) -> Result<Vec<v
     container.volume_devices.iter().flatten().map(one).collect()
 }
 
-fn absolute(path: &str) -> String {
+/// Resolves a path in a container against its root directory.
+pub(crate) fn absolute(path: &str) -> String {
     if path.starts_with('/') { path.to_owned() } else { format!("/{path}") }
 }
 

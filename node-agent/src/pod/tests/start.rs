@@ -41,6 +41,15 @@ async fn a_container_without_an_executable_is_never_reported_as_started() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_relative_termination_message_path_starts_at_the_root() {
+    let node = Node::start().await;
+    node.create(json!({"containers": [{"name": "web", "image": "web:1", "terminationMessagePath": "end"}]}))
+        .await;
+    node.wait_for_pod("ready", is_ready).await;
+    assert!(node.runtime.config("web").unwrap().mounts.iter().any(|mount| mount.container_path == "/end"));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pod_that_never_restarts_fails_with_the_reason() {
     let node = without_program("Never").await;
     let pod = node.wait_for_pod("failed", |p| phase(p) == "Failed").await;
