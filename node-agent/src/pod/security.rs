@@ -117,7 +117,9 @@ pub fn add_groups(groups: &mut Vec<i64>, granted: Vec<i64>) {
 /// The sandbox's security context.
 pub fn sandbox(pod: &Pod, users: Option<v1::UserNamespace>) -> v1::LinuxSandboxSecurityContext {
     let context = of_pod(pod);
-    let privileged = spec::containers(pod).any(|(_, c)| of_container(c).privileged.unwrap_or(false));
+    let is_privileged = |container: &Container| of_container(container).privileged.unwrap_or(false);
+    let privileged = spec::containers(pod).any(|(_, c)| is_privileged(c))
+        || spec::ephemeral(pod).iter().any(is_privileged);
     v1::LinuxSandboxSecurityContext {
         namespace_options: Some(namespaces(pod, users)),
         selinux_options: context.se_linux_options.as_ref().map(selinux),
@@ -298,6 +300,13 @@ mod tests {
     use serde_json::json;
 
     use super::{ImageUser, Options, ProfileType, container, namespaces, profile_file, spec, v1};
+
+    #[test]
+    fn a_privileged_ephemeral_container_needs_a_privileged_sandbox() {
+        let debug = json!({"name": "debug", "securityContext": {"privileged": true}});
+        let pod = json!({"spec": {"containers": [{"name": "web"}], "ephemeralContainers": [debug]}});
+        assert!(super::sandbox(&serde_json::from_value(pod).unwrap(), None).privileged);
+    }
 
     #[test]
     fn a_container_overrides_its_pod() {
