@@ -301,9 +301,6 @@ impl Options {
                 }
             }
         }
-        if let Some(pattern) = self.allowed_unsafe_sysctls.iter().find(|pattern| !is_namespaced(pattern)) {
-            return fault(&format!("allowedUnsafeSysctls: {pattern:?} is not known to be namespaced"));
-        }
         self.image_gc.validate()?;
         self.image_pulls.validate()?;
         eviction::signal::minimum_reclaims(&self.eviction_minimum_reclaim)?;
@@ -435,13 +432,6 @@ impl Options {
     }
 }
 
-/// Whether a sysctl name or pattern covers only settings of a pod's own network or IPC namespace.
-fn is_namespaced(pattern: &str) -> bool {
-    let name = api::names::sysctl_name(pattern);
-    ["net.", "fs.mqueue.", "kernel.shm", "kernel.msg"].iter().any(|prefix| name.starts_with(prefix))
-        || name.trim_end_matches('*') == "kernel.sem"
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -473,10 +463,8 @@ mod tests {
     }
 
     #[test]
-    fn only_namespaced_sysctls_can_be_allowed() {
-        for (pattern, expected) in [("net/*", true), ("kernel.msg*", true), ("kernel.*", false), ("*", false)]
-        {
-            assert_eq!(is_namespaced(pattern), expected, "{pattern}");
-        }
+    fn a_broad_sysctl_pattern_does_not_keep_the_node_down() {
+        let allowed_unsafe_sysctls = vec!["kernel.*".to_owned()];
+        Options { node_name: "n".into(), allowed_unsafe_sysctls, ..Options::default() }.validate().unwrap();
     }
 }
