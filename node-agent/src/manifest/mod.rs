@@ -178,6 +178,12 @@ impl Parser {
         }
         let current = uid(api::json::canonical(&value).as_bytes());
         let pod = static_pod(value, current, &self.node)?;
+        if has_references(&pod) {
+            return Err(Error::References);
+        }
+        if let Some(name) = invalid_name(&pod) {
+            return Err(Error::Name(name.to_owned()));
+        }
         let object = serde_json::to_value(&pod)?;
         match self.validate.and_then(|validate| validate(object).into_iter().next()) {
             Some(cause) => Err(Error::Invalid(cause)),
@@ -194,9 +200,6 @@ fn static_pod(value: Value, uid: String, node: &str) -> Result<Pod, Error> {
     let mut pod: Pod = api::json::from_value(value)?;
     if spec::name(&pod).is_empty() || spec::regular(&pod).is_empty() {
         return Err(Error::Incomplete);
-    }
-    if has_references(&pod) {
-        return Err(Error::References);
     }
     let meta = &mut pod.metadata;
     meta.name = Some(format!("{}-{}", meta.name.take().unwrap_or_default(), node.to_lowercase()));
@@ -230,10 +233,7 @@ fn static_pod(value: Value, uid: String, node: &str) -> Result<Pod, Error> {
         }
     }
     pod.status = None;
-    match invalid_name(&pod).map(str::to_owned) {
-        Some(name) => Err(Error::Name(name)),
-        None => Ok(pod),
-    }
+    Ok(pod)
 }
 
 /// Whether a pod needs an API object. No admission plugin or authorizer checks a static pod's references.
@@ -301,6 +301,7 @@ mod tests {
     fn an_invalid_pod_is_skipped_unless_an_earlier_version_started_it() {
         let root = tempfile::tempdir().unwrap();
         let file = root.path().join("web.yaml");
+        let manifest = MANIFEST.replace("[{name: web", "[{name: my_web") + "  serviceAccount: web\n";
         fs::write(&file, MANIFEST).unwrap();
         let options = Options {
             node_name: "n1".into(),
@@ -312,7 +313,9 @@ mod tests {
         let uids =
             || Vec::from_iter(ManifestDirectory::new(&options).changed().unwrap().unwrap().into_keys());
         assert!(uids().is_empty());
-        let earlier = format!("{MANIFEST}host:n1file:{}", file.display());
+        fs::write(&file, &manifest).unwrap();
+        assert!(uids().is_empty());
+        let earlier = format!("{manifest}host:n1file:{}", file.display());
         let earlier = format!("{:032x}", hash(&[earlier.as_bytes()]));
         fs::create_dir_all(options.pod_dir(&earlier)).unwrap();
         assert_eq!(uids(), [earlier]);
