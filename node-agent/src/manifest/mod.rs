@@ -82,6 +82,8 @@ struct Parser {
     validate: Option<Validate>,
     /// The UIDs of the pods that had a directory when the agent started.
     existing: BTreeSet<String>,
+    /// Those of `existing` that an earlier version started.
+    inherited: BTreeSet<String>,
 }
 
 impl ManifestDirectory {
@@ -92,6 +94,7 @@ impl ManifestDirectory {
             node: options.node_name.clone(),
             validate: options.validate_static_pod,
             existing: dirs.filter_map(|dir| dir.file_name().into_string().ok()).collect(),
+            inherited: BTreeSet::new(),
         };
         Self { path: options.manifests_dir(), parser, files: BTreeMap::new(), checks: 0, reported: None }
     }
@@ -117,8 +120,10 @@ impl ManifestDirectory {
             }
             self.files.insert(path, (stamp, kept));
         }
-        // If several files define the same pod, the last one wins.
+        // If several files define the same pod, the last one wins. Earlier versions could choose another,
+        // and an upgrade must not replace its pod with that of a backup such as `web.yaml.bak`.
         let all = self.files.values().filter_map(|(_, pod)| pod.as_ref());
+        let all = all.clone().chain(all.filter(|pod| self.parser.inherited.contains(spec::uid(pod))));
         let named: BTreeMap<_, _> = all.map(|pod| ((spec::namespace(pod), spec::name(pod)), pod)).collect();
         let pods: Pods =
             named.into_values().map(|pod| (spec::uid(pod).to_owned(), Arc::clone(pod))).collect();
@@ -165,15 +170,17 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
 
 impl Parser {
     /// Parses a JSON or YAML manifest.
-    fn pod(&self, manifest: &[u8], source: &str) -> Result<Pod, Error> {
+    fn pod(&mut self, manifest: &[u8], source: &str) -> Result<Pod, Error> {
         let options = serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true };
         let value = api::yaml::document(manifest, options).map_err(Box::new)?;
+        let node = self.node.as_bytes();
         let uid = |content: &[u8]| {
-            format!("{:032x}", hash(&[content, b"host:", self.node.as_bytes(), b"file:", source.as_bytes()]))
+            format!("{:032x}", hash(&[content, b"host:", node, b"file:", source.as_bytes()]))
         };
         // Earlier versions hashed the file's bytes and validated less. An upgrade must not stop their pods.
         let earlier = uid(manifest);
         if self.existing.contains(&earlier) {
+            self.inherited.insert(earlier.clone());
             return static_pod(value, earlier, &self.node);
         }
         let current = uid(api::json::canonical(&value).as_bytes());
@@ -319,6 +326,21 @@ mod tests {
         let earlier = format!("{:032x}", hash(&[earlier.as_bytes()]));
         fs::create_dir_all(options.pod_dir(&earlier)).unwrap();
         assert_eq!(uids(), [earlier]);
+    }
+
+    #[test]
+    fn a_duplicate_does_not_replace_the_pod_of_an_earlier_version() {
+        let root = tempfile::tempdir().unwrap();
+        let options = Options { node_name: "n1".into(), root_dir: root.path().into(), ..Options::default() };
+        fs::create_dir_all(options.manifests_dir()).unwrap();
+        let [file, backup] = ["web.yaml", "web.yaml.bak"].map(|name| options.manifests_dir().join(name));
+        fs::write(&file, MANIFEST).unwrap();
+        fs::write(backup, MANIFEST).unwrap();
+        let earlier = format!("{MANIFEST}host:n1file:{}", file.display());
+        let earlier = format!("{:032x}", hash(&[earlier.as_bytes()]));
+        fs::create_dir_all(options.pod_dir(&earlier)).unwrap();
+        let pods = ManifestDirectory::new(&options).changed().unwrap().unwrap();
+        assert_eq!(Vec::from_iter(pods.into_keys()), [earlier]);
     }
 
     #[test]
