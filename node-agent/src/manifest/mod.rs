@@ -100,7 +100,8 @@ impl ManifestDirectory {
     }
 
     /// Returns all static pods if they changed since the last call. A file that cannot be read keeps its pod.
-    /// So does an invalid one until the next full read, because it may be half written.
+    /// So does an invalid one until the next full read, because it may be half written. If the path is a
+    /// single manifest, it keeps its pod for as long as it is invalid.
     pub fn changed(&mut self) -> io::Result<Option<Pods>> {
         let present = stamps(&self.path)?;
         let is_full = self.checks.is_multiple_of(REREAD_CHECKS);
@@ -115,6 +116,7 @@ impl ManifestDirectory {
                     Err(why) if is_changed || matches!(why, Error::Read(_)) => {
                         warn!(path = %path.display(), %why, "a static pod manifest is invalid");
                     }
+                    Err(_) if path == self.path => {}
                     Err(_) => kept = None,
                 }
             }
@@ -393,16 +395,18 @@ mod tests {
     fn a_half_written_file_keeps_its_pod_and_the_last_duplicate_wins() {
         let directory = tempfile::tempdir().unwrap();
         let [first, last] = ["a", "b"].map(|name| directory.path().join(name));
-        fs::write(first, MANIFEST).unwrap();
+        fs::write(&first, MANIFEST).unwrap();
         fs::write(&last, MANIFEST).unwrap();
         let mut single = open(last.clone());
         let pods = single.changed().unwrap().unwrap();
         assert_eq!(pods.len(), 1);
-        assert_eq!(open(directory.path().into()).changed().unwrap(), Some(pods));
+        let mut all = open(directory.path().into());
+        assert_eq!(all.changed().unwrap(), Some(pods));
+        fs::remove_file(first).unwrap();
         fs::write(&last, "").unwrap();
         for _ in 1..REREAD_CHECKS {
-            assert_eq!(single.changed().unwrap(), None);
+            assert_eq!((all.changed().unwrap(), single.changed().unwrap()), (None, None));
         }
-        assert_eq!(single.changed().unwrap(), Some(Pods::new()));
+        assert_eq!((all.changed().unwrap(), single.changed().unwrap()), (Some(Pods::new()), None));
     }
 }
