@@ -173,8 +173,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
 impl Parser {
     /// Parses a JSON or YAML manifest.
     fn pod(&mut self, manifest: &[u8], source: &str) -> Result<Pod, Error> {
-        let options = serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true };
-        let value = api::yaml::document(manifest, options).map_err(Box::new)?;
+        let value = first_document(manifest)?;
         let node = self.node.as_bytes();
         let uid = |content: &[u8]| {
             format!("{:032x}", hash(&[content, b"host:", node, b"file:", source.as_bytes()]))
@@ -199,6 +198,17 @@ impl Parser {
             None => Ok(pod),
         }
     }
+}
+
+/// Parses the first document of a manifest. As for a kubelet, the last of duplicate keys applies.
+fn first_document(manifest: &[u8]) -> Result<Value, Error> {
+    let duplicate_keys = serde_saphyr::options::DuplicateKeyPolicy::LastWins;
+    let options = serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true, duplicate_keys: duplicate_keys };
+    api::yaml::document(manifest, options.clone()).or_else(|why| {
+        let all =
+            std::str::from_utf8(manifest).ok().and_then(|text| api::yaml::documents(text, options).ok());
+        all.into_iter().flatten().next().ok_or_else(|| Error::Yaml(Box::new(why)))
+    })
 }
 
 /// Converts a parsed manifest to a static pod for `node`.
@@ -303,6 +313,9 @@ mod tests {
     fn comments_and_formatting_do_not_change_the_uid() {
         let uid = |text: &str| parse(text, "f", "n").unwrap().metadata.uid;
         assert_eq!(uid(&format!("# Note.\n{}", MANIFEST.replace('"', "'"))), uid(MANIFEST));
+        for ignored in ["---\n", "---\nkind: Service\n", "kind: Pod\n"] {
+            assert_eq!(uid(&format!("{MANIFEST}{ignored}")), uid(MANIFEST), "{ignored}");
+        }
         assert_ne!(uid(&MANIFEST.replace("web:1", "web:2")), uid(MANIFEST));
     }
 
