@@ -83,6 +83,8 @@ pub struct Supervisor {
     /// Whether the manifests have been read, so that all static pods are known.
     manifests_known: bool,
     mirroring: Option<AbortHandle>,
+    /// Whether mirror pods must be reconciled again once `mirroring` has finished.
+    is_mirror_due: bool,
     /// Whether the pod informer has completed its initial sync.
     synced: bool,
     /// Canceled once the current batch of pod changes has been applied. New workers wait for it, so that they
@@ -101,6 +103,7 @@ impl Supervisor {
             manifests_known: manifests.is_none(),
             manifests,
             mirroring: None,
+            is_mirror_due: false,
             synced: false,
             orders,
             shared,
@@ -208,8 +211,12 @@ impl Supervisor {
                 self.shared.reporter.observed(uid, mirror_pod);
                 worker.wake();
             }
-            return self.mirror();
+            self.mirror();
+        } else if pod.is_none() && !self.shared.statics.read().is_empty() {
+            // The name of a mirror pod may have become free.
+            self.mirror();
         }
+        let pod = pod.filter(|pod| mirror::hash(pod).is_none());
         let uid = pod.as_ref().map(|p| spec::uid(p).to_owned());
         if let Some(old) = self.by_key.get(key).filter(|old| Some(*old) != uid.as_ref()) {
             if let Some(worker) = self.workers.get(old) {
@@ -278,14 +285,15 @@ impl Supervisor {
         self.names.retain(|uid, _| self.workers.contains_key(uid));
     }
 
-    /// Reconciles mirror pods, unless that is already in progress.
+    /// Reconciles mirror pods, after any reconciliation that is in progress.
     fn mirror(&mut self) {
         let (statics, pods) = (self.shared.statics.read().clone(), self.pods.list());
         let uids = pods.iter().filter_map(|pod| {
             Some((spec::uid(mirror::static_pod(&statics, pod)?).to_owned(), spec::uid(pod).to_owned()))
         });
         self.shared.reporter.set_mirrors(uids.collect());
-        if !self.synced || self.mirroring.as_ref().is_some_and(|task| !task.is_finished()) {
+        self.is_mirror_due = self.mirroring.as_ref().is_some_and(|task| !task.is_finished());
+        if !self.synced || self.is_mirror_due {
             return;
         }
         let plan = mirror::plan(&statics, &pods);
@@ -324,6 +332,9 @@ impl Supervisor {
 
     /// Handles the exit of a worker or cleanup task. Replaces a worker that exited prematurely.
     fn on_task_exit(&mut self, id: Id, exit: Exit, shutdown: &CancellationToken) {
+        if self.is_mirror_due {
+            self.mirror();
+        }
         let Some(uid) = self.uids.remove(&id) else { return };
         self.orphans.remove(&uid);
         let worker = self.workers.remove(&uid);

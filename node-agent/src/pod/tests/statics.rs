@@ -38,8 +38,10 @@ async fn a_manifest_runs_and_shows_in_the_api() {
     assert_eq!(Some(&first.metadata.owner_references.as_ref().unwrap()[0].uid), own.metadata.uid.as_ref());
 
     // Deleting the mirror pod does not stop the static pod, and the mirror is recreated.
+    let deleted_at = tokio::time::Instant::now();
     node.client.namespaced::<Pod>("default").delete("p-n1").await.unwrap();
     node.mirror("another mirror", |pod| pod.metadata.uid != first.metadata.uid && is_ready(pod)).await;
+    assert!(deleted_at.elapsed() < limits::RELIST_SLOW / 4);
     assert_eq!((node.count("run_sandbox"), node.count("stop_container")), (1, 0));
 
     // Changing the manifest creates a new pod, which starts after the old one terminates.
