@@ -91,8 +91,8 @@ pub struct Options {
     /// Encryption of pod traffic between nodes. Defaults to the cluster's setting when the node joined.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_encryption: Option<PodEncryption>,
-    /// DNS suffix of the cluster. A joined node uses the cluster's. Also accepted as `domain`.
-    #[serde(rename = "clusterDomain", alias = "domain")]
+    /// DNS suffix of the cluster. A joined node uses the cluster's. Also accepted as `clusterDomain`.
+    #[serde(alias = "clusterDomain")]
     pub domain: String,
     /// Name servers of pods that use cluster DNS, such as a node-local cache. Default: the tenth address of the
     /// Service CIDR.
@@ -132,8 +132,8 @@ pub struct Options {
     /// Maximum number of processes and threads in one pod; -1 for no limit. 16,384 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_pids_limit: Option<i64>,
-    /// Maximum number of pods on the node. Also accepted as `podsMax`.
-    #[serde(rename = "maxPods", alias = "podsMax")]
+    /// Maximum number of pods on the node. Also accepted as `maxPods`.
+    #[serde(alias = "maxPods")]
     pub pods_max: u32,
     /// Maximum number of pods per CPU, up to `maxPods`. Default: no such limit.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -273,6 +273,7 @@ pub struct Options {
     /// The earlier form of `shutdownGracePeriodCriticalPods`. Either of the newer settings overrides it.
     pub shutdown_grace_period_critical_pods_seconds: u64,
     /// Shutdown periods by pod priority. If not empty, they replace `shutdownGracePeriod`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shutdown_grace_period_by_pod_priority: Vec<node_agent::ShutdownPeriod>,
 }
 

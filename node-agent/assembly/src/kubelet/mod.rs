@@ -178,6 +178,15 @@ mod tests {
         }
     }
 
+    /// After a rollback, the previous version reads the saved options, and rejects any key that it does not know.
+    #[test]
+    fn the_saved_options_have_no_new_keys_by_default() {
+        let saved = json!(Options::default());
+        let keys = saved.as_object().unwrap();
+        assert!(keys.contains_key("podsMax") && keys.contains_key("domain"));
+        assert_eq!(keys.len(), 44, "skip a new key if it is unset, and make a new name an alias");
+    }
+
     #[test]
     fn invalid_values_are_rejected() {
         for (settings, expected) in [
