@@ -1,5 +1,6 @@
 //! Exec and attach sessions in the shim.
 
+use std::cell::Cell;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::rc::Rc;
@@ -132,9 +133,11 @@ impl Running {
         let outputs =
             ends.outputs.into_iter().map(|(source, stream)| copy_output(source, stream, writer.clone()));
         let mut outputs = Box::pin(futures::future::join_all(outputs).fuse());
-        let disconnected = Notify::new();
+        let (disconnected, has_exited) = (Notify::new(), Cell::new(false));
+        // A client may read only after it has written everything, while a background child holds stdin open.
+        let is_deadlocked = || has_exited.get() && writer.try_lock().is_err();
         let input = async {
-            feed(&mut reader, ends.stdin, terminal, || {}).await;
+            feed(&mut reader, ends.stdin, terminal, || {}, is_deadlocked).await;
             disconnected.notify_one();
             // Sending fails once the process has been reaped. Only this thread reaps, so after a success the
             // PID has not been reused.
@@ -154,6 +157,7 @@ impl Running {
                 code = &mut exit => code,
                 _ = &mut outputs => return exit.await.unwrap_or(UNKNOWN_EXIT_CODE),
             };
+            has_exited.set(true);
             if waits_for_output {
                 tokio::select! {
                     _ = &mut outputs => return code.unwrap_or(UNKNOWN_EXIT_CODE),
@@ -169,11 +173,14 @@ impl Running {
             }
             code.unwrap_or(UNKNOWN_EXIT_CODE)
         };
+        let report = async {
+            let code = code.await;
+            has_exited.set(true);
+            // Ignore a send error: the client may have disconnected while the process kept running.
+            let _ = send_frame(&mut *writer.lock().await, Kind::Exit, &code.to_be_bytes()).await;
+        };
         tokio::select! {
-            code = code => {
-                // Ignore a send error: the client may have disconnected while the process kept running.
-                let _ = send_frame(&mut *writer.lock().await, Kind::Exit, &code.to_be_bytes()).await;
-            }
+            () = report => {}
             () = input => {}
         }
         // Discard the output of background children, because closing the pipes would kill them with SIGPIPE.
@@ -182,7 +189,8 @@ impl Running {
             && let Ok(_permit) = BACKGROUND_OUTPUTS.try_acquire()
         {
             let _ = writer.lock().await.shutdown().await;
-            outputs.await;
+            let mut sink = tokio::io::sink();
+            let _ = tokio::join!(outputs, tokio::io::copy(&mut reader, &mut sink));
         }
     }
 }
@@ -207,18 +215,19 @@ async fn copy_output(source: Source, stream: Rc<Stream>, writer: Rc<Mutex<impl A
 }
 
 /// Forwards a client's input to a process until the client disconnects. Calls `on_end` when the client closes
-/// stdin.
+/// stdin. Discards all further input if a write is stalled and `is_deadlocked` returns true.
 async fn feed(
     reader: &mut OwnedReadHalf,
     mut stdin: Option<Rc<Stream>>,
     terminal: Option<Rc<Stream>>,
     on_end: impl Fn(),
+    is_deadlocked: impl Fn() -> bool,
 ) {
     while let Ok(Some((kind, payload))) = receive_frame(reader).await {
         match kind {
             Kind::Stdin => {
                 if let Some(stream) = &stdin
-                    && stream.write_all(&payload).await.is_err()
+                    && !write_input(stream, &payload, &is_deadlocked).await
                 {
                     stdin = None;
                 }
@@ -235,6 +244,18 @@ async fn feed(
                 }
             }
             Kind::Stdout | Kind::Stderr | Kind::Exit => {}
+        }
+    }
+}
+
+/// Returns whether the process accepted all of the input.
+async fn write_input(stdin: &Stream, input: &[u8], is_deadlocked: &impl Fn() -> bool) -> bool {
+    let mut write = std::pin::pin!(stdin.write_all(input));
+    loop {
+        match tokio::time::timeout(OUTPUT_DRAIN_TIMEOUT, &mut write).await {
+            Ok(written) => return written.is_ok(),
+            Err(_) if is_deadlocked() => return false,
+            Err(_) => {}
         }
     }
 }
@@ -276,7 +297,7 @@ pub async fn attach(
             (true, false) => detach.notify_one(),
             (false, _) => {}
         };
-        feed(&mut reader, wanted, terminal, end).await;
+        feed(&mut reader, wanted, terminal, end, || false).await;
         end();
     };
     let copy = async {

@@ -196,10 +196,22 @@ pub async fn serve_websocket<S>(
         () = outward => Ok(()),
         input = inward => input,
     };
-    if let Err(error) = input {
-        send_outcome(&mut to_client, protocol, failure(&format!("invalid input: {error}"))).await;
+    let finish = async {
+        if let Err(error) = input {
+            send_outcome(&mut to_client, protocol, failure(&format!("invalid input: {error}"))).await;
+        }
+        close(&mut to_client).await;
+    };
+    // The client may read only after it has written everything.
+    let discard = async {
+        while let Some(Ok(_)) = from_client.next().await {}
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        biased;
+        () = finish => {}
+        () = discard => {}
     }
-    close(&mut to_client).await;
 }
 
 /// Sends the final status, ignoring a disconnected client.
@@ -410,9 +422,8 @@ async fn spdy_copy(stream: UnixStream, streams: &mut SpdyStreams, channels: Chan
     let input = async {
         if let Some(stdin) = stdin {
             while let Some(bytes) = stdin.read().await {
-                if send_input(&mut *writer.lock().await, &bytes).await.is_err() {
-                    break;
-                }
+                // Keep reading after the process has exited, so that the client does not block.
+                let _ = send_input(&mut *writer.lock().await, &bytes).await;
             }
             // The process may have exited already.
             let _ = send_frame(&mut *writer.lock().await, Kind::StdinEnd, &[]).await;

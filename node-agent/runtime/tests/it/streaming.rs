@@ -86,6 +86,41 @@ fn unread_input_does_not_block_the_shim() {
 }
 
 #[test]
+fn a_client_that_writes_before_it_reads_sees_the_exit() {
+    const MEBIBYTES: usize = 32;
+    in_a_pod("blocked", async |node, pod| {
+        let id = node.run_container(pod, shell("main", "sleep 1000")).await;
+        // One child holds the input without reading it, and the other fills the output buffers.
+        let script = format!(
+            "exec 3<&0; sleep 1000 <&3 >/dev/null 2>&1 & dd if=/dev/zero bs=1M count={MEBIBYTES} & exit 0"
+        );
+        let input = Bytes::from(vec![b'x'; 1 << 20]);
+
+        let url = exec_url(node, &id, &script, false, true).await;
+        let mut socket = websocket(&url, "v5.channel.k8s.io").await;
+        for _ in 0..MEBIBYTES {
+            tokio::time::timeout(TIMEOUT, socket.send(channel(0, &input))).await.unwrap().unwrap();
+        }
+        let (stdout, _, outcome) = collect(&mut socket).await;
+        assert_eq!((stdout.len(), outcome["status"].as_str()), (MEBIBYTES << 20, Some("Success")));
+
+        let url = exec_url(node, &id, &script, false, true).await;
+        let mut client = upgrade(&url, "v4.channel.k8s.io").await;
+        let error = client.open(&[("streamtype", "error")]).await;
+        let stdin = client.open(&[("streamtype", "stdin")]).await;
+        client.open(&[("streamtype", "stdout")]).await;
+        client.open(&[("streamtype", "stderr")]).await;
+        for _ in 0..MEBIBYTES {
+            let data = Frame::Data { stream: stdin, fin: false, payload: input.clone() };
+            for frame in [data, Frame::Ping { id: 1 }] {
+                tokio::time::timeout(TIMEOUT, client.send(frame)).await.unwrap();
+            }
+        }
+        assert!(client.read_to_end(error).await.contains("Success"));
+    });
+}
+
+#[test]
 fn a_large_input_message_arrives_or_fails_the_session() {
     in_a_pod("large", async |node, pod| {
         let id = node.run_container(pod, shell("main", "sleep 1000")).await;

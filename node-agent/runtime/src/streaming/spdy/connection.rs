@@ -7,6 +7,9 @@
 //! Window updates are sent as data is read, for peers that use flow control. The send window is ignored,
 //! because the Go client, used almost everywhere, never sends updates. Transport backpressure limits sending
 //! instead.
+//!
+//! Reading never waits for a window update or a ping reply to be sent, because a client may not read until
+//! it has finished writing.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -15,7 +18,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::frame::{CANCEL, Frame, REFUSED_STREAM};
@@ -113,6 +116,8 @@ pub struct Stream {
     id: u32,
     headers: Pairs,
     inbox: mpsc::Receiver<Queued>,
+    /// The bytes read since the last window update.
+    unacknowledged: u32,
     shared: Arc<Shared>,
     reset_token: CancellationToken,
     finished: bool,
@@ -122,6 +127,7 @@ pub struct Stream {
 pub struct Receiving<'a> {
     id: u32,
     inbox: &'a mut mpsc::Receiver<Queued>,
+    unacknowledged: &'a mut u32,
     shared: &'a Shared,
 }
 
@@ -135,11 +141,21 @@ pub struct Sending<'a> {
 impl Receiving<'_> {
     /// Reads the next chunk, or `None` once the client has closed its side.
     pub async fn read(&mut self) -> Option<Bytes> {
-        let (bytes, _) = self.inbox.recv().await?;
-        if let Ok(delta @ 1..) = u32::try_from(bytes.len()) {
-            let updates = [self.id, 0].map(|stream| Frame::WindowUpdate { stream, delta });
-            self.shared.writer.lock().await.send(&updates).await;
-        }
+        let acknowledge = async {
+            if *self.unacknowledged > 0 {
+                let mut writer = self.shared.writer.lock().await;
+                // Flush first, so that canceled updates cannot accumulate.
+                writer.send(&[]).await;
+                let delta = std::mem::take(&mut *self.unacknowledged).min(i32::MAX.cast_unsigned());
+                writer.send(&[self.id, 0].map(|stream| Frame::WindowUpdate { stream, delta })).await;
+            }
+        };
+        let (bytes, _) = tokio::select! {
+            biased;
+            () = acknowledge => self.inbox.recv().await?,
+            queued = self.inbox.recv() => queued?,
+        };
+        *self.unacknowledged = self.unacknowledged.saturating_add(bytes.len() as u32);
         Some(bytes)
     }
 }
@@ -189,8 +205,8 @@ impl Stream {
 
     /// Splits the stream into halves that can be used concurrently.
     pub fn split(&mut self) -> (Receiving<'_>, Sending<'_>) {
-        let Self { id, inbox, shared, .. } = self;
-        (Receiving { id: *id, inbox, shared }, Sending { id: *id, shared })
+        let Self { id, inbox, unacknowledged, shared, .. } = self;
+        (Receiving { id: *id, inbox, unacknowledged, shared }, Sending { id: *id, shared })
     }
 
     /// Reads the next chunk, or `None` once the client has closed its side.
@@ -220,6 +236,8 @@ pub struct Driver {
     reader: ReadHalf<Io>,
     decoder: Decoder,
     accepted: mpsc::Sender<Stream>,
+    /// The ID of the client's latest ping.
+    ping: watch::Sender<u32>,
     shared: Arc<Shared>,
 }
 
@@ -235,14 +253,23 @@ pub fn connect(io: impl AsyncRead + AsyncWrite + Send + 'static) -> (Incoming, D
         reset_token: Mutex::default(),
     });
     let (accepted, streams) = mpsc::channel(ACCEPT_QUEUE);
-    let driver = Driver { reader, decoder: Decoder::default(), accepted, shared: shared.clone() };
+    let ping = watch::Sender::new(0);
+    let driver = Driver { reader, decoder: Decoder::default(), accepted, ping, shared: shared.clone() };
     (Incoming { streams, shared, last: 0 }, driver)
 }
 
 /// Reads frames until `work` completes or the client disconnects, and then closes the connection.
 pub async fn drive(mut driver: Driver, work: impl Future<Output = ()>) {
     let shared = driver.shared.clone();
+    let mut pings = driver.ping.subscribe();
+    let replies = async {
+        while pings.changed().await.is_ok() {
+            let id = *pings.borrow_and_update();
+            shared.send(&Frame::Ping { id }).await;
+        }
+    };
     tokio::select! {
+        () = replies => {}
         () = work => {}
         () = driver.run() => {}
     }
@@ -284,7 +311,7 @@ impl Driver {
             }
             // Echo only client pings, which have odd IDs. Even IDs would be replies to server pings, and this
             // server sends none.
-            Frame::Ping { id } if id % 2 == 1 => self.shared.send(&Frame::Ping { id }).await,
+            Frame::Ping { id } if id % 2 == 1 => _ = self.ping.send_replace(id),
             Frame::Headers { headers, .. } | Frame::SynReply { headers, .. } => {
                 // The headers are unused, but must be decoded to keep the compression state in sync.
                 self.decoder.decode(&headers).ok()?;
@@ -319,7 +346,8 @@ impl Driver {
         }
         let reset_token = CancellationToken::new();
         self.shared.reset_token.lock().insert(id, reset_token.clone());
-        let stream = Stream { id, headers, inbox, shared: self.shared.clone(), reset_token, finished: false };
+        let shared = self.shared.clone();
+        let stream = Stream { id, headers, inbox, unacknowledged: 0, shared, reset_token, finished: false };
         self.accepted.send(stream).await.ok()
     }
 
