@@ -72,7 +72,10 @@ impl Shim {
         let pid = started?;
         let ends = match (ours, terminal.transpose()?.flatten()) {
             (Some(ours), _) => ours,
-            (None, Some(terminal)) => Ends::terminal(terminal)?,
+            (None, Some(terminal)) => {
+                let Ends { stdin, outputs } = Ends::terminal(terminal)?;
+                Ends { stdin: stdin.filter(|_| params.stdin), outputs }
+            }
             (None, None) => return Err(Error::Shim("the process has no terminal".into())),
         };
         let disconnect_signal = match (params.kill_on_disconnect, params.tty) {
@@ -290,7 +293,7 @@ pub async fn attach(
     let input = async {
         // A pipe closes only when its last handle is dropped, so keep only the handles that are needed.
         let terminal = container.stdin().filter(|_| container.params.tty);
-        let wanted = container.stdin().filter(|_| stdin);
+        let wanted = container.stdin().filter(|_| stdin && container.params.stdin);
         let had_input = wanted.is_some();
         let end = || match (had_input, container.params.stdin_once && !container.params.tty) {
             (true, true) => container.close_stdin(),

@@ -217,6 +217,23 @@ fn exec_over_websocket_has_streams_and_an_exit_code() {
 }
 
 #[test]
+fn a_terminal_without_stdin_ignores_input() {
+    in_a_pod("noinput", async |node, pod| {
+        let script = "read -t 5 line; echo \"got [$line]\"";
+        let id = node.run_container(pod, shell("main", "sleep 1000")).await;
+        let exec = exec_url(node, &id, script, true, false).await;
+        let config = ContainerConfig { tty: true, ..shell("terminal", script) };
+        let id = node.run_container(pod, config).await;
+        for url in [attach_url(node, &id, true).await, exec] {
+            let mut socket = websocket(&url, "v5.channel.k8s.io").await;
+            socket.send(channel(0, b"typed\n")).await.unwrap();
+            let (stdout, _, _) = collect(&mut socket).await;
+            assert!(!stdout.contains("typed"), "{url}: {stdout:?}");
+        }
+    });
+}
+
+#[test]
 fn client_eof_closes_container_stdin_or_detaches() {
     in_a_pod("stdin", async |node, pod| {
         for (name, stdin_once, printed, state) in [
