@@ -48,6 +48,10 @@ pub const STREAM_BATCH_BYTES_MAX: usize = 128 << 10;
 /// no more, because clients open many connections.
 pub const PORT_FORWARD_BUFFER_BYTES: usize = 64 << 10;
 
+/// How long a forwarded connection still takes input after the pod has closed its side without sending
+/// anything, as `nc -l` does. Matches containerd.
+pub const PORT_FORWARD_INPUT_GRACE: Duration = Duration::from_secs(1);
+
 /// Size of a WebSocket read, in bytes: one TLS record. The library zeroes this much whenever it is polled.
 pub const WEBSOCKET_READ_BYTES: usize = 16 << 10;
 

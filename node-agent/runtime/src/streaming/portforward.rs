@@ -20,7 +20,8 @@ use super::channels::{Protocol, close};
 use super::spdy::{self, Stream};
 use crate::error::{Error, Result};
 use crate::limits::{
-    SPDY_STREAMS_MAX, STREAM_BATCH_BYTES_MAX, STREAM_CREATION_TIMEOUT, WEBSOCKET_OUTPUT_BYTES_MAX,
+    PORT_FORWARD_INPUT_GRACE, SPDY_STREAMS_MAX, STREAM_BATCH_BYTES_MAX, STREAM_CREATION_TIMEOUT,
+    WEBSOCKET_OUTPUT_BYTES_MAX,
 };
 use crate::shim::client::Client;
 use crate::shim::protocol::Request;
@@ -98,11 +99,16 @@ pub async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
                 let to_client = &to_client;
                 running.push(async move {
                     let mut buffer = vec![0; WEBSOCKET_OUTPUT_BYTES_MAX];
+                    let mut is_silent = true;
                     while let Ok(count @ 1..) = reader.read(&mut buffer).await {
+                        is_silent = false;
                         let message = protocol.message(data, &buffer[..count]);
                         if to_client.lock().await.send(message).await.is_err() {
                             return;
                         }
+                    }
+                    if is_silent {
+                        tokio::time::sleep(PORT_FORWARD_INPUT_GRACE).await;
                     }
                 });
             }
@@ -219,9 +225,14 @@ async fn copy(shim: &Client, port: &str, data: &mut Stream) -> Result<()> {
     };
     let outward = async {
         let mut buffer = bytes::BytesMut::with_capacity(STREAM_BATCH_BYTES_MAX);
+        let mut is_silent = true;
         while let Some(Ok(1..)) = reset_token.run_until_cancelled(reader.read_buf(&mut buffer)).await {
+            is_silent = false;
             to_client.write(buffer.split().freeze()).await;
             buffer.reserve(STREAM_BATCH_BYTES_MAX);
+        }
+        if is_silent {
+            reset_token.run_until_cancelled(tokio::time::sleep(PORT_FORWARD_INPUT_GRACE)).await;
         }
     };
     tokio::select! {
@@ -359,6 +370,30 @@ mod tests {
             ) {}
         };
         tokio::time::timeout(STREAM_CREATION_TIMEOUT * 2, work).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_pod_that_only_reads_receives_the_input() {
+        let directory = tempfile::tempdir().unwrap();
+        let socket = directory.path().join("shim");
+        let listener = UnixListener::bind(&socket).unwrap();
+        let (near, far) = tokio::io::duplex(1 << 10);
+        let backend = OneShim(Client::new("pod", &socket));
+        tokio::spawn(async move { serve(&backend, "pod", far).await });
+        let mut peer = Peer { io: near, encoder: Encoder::default() };
+        peer.connect(1, "80").await;
+        let (mut pod, _) = listener.accept().await.unwrap();
+        receive::<Request>(&mut pod).await.unwrap();
+        send(&mut pod, &Reply::Done).await.unwrap();
+        pod.shutdown().await.unwrap();
+        // Let the session see the end of the output first.
+        for _ in 0..100 {
+            tokio::task::yield_now().await;
+        }
+        peer.send(Frame::Data { stream: 3, fin: true, payload: Bytes::from_static(b"upload") }).await;
+        let mut received = Vec::new();
+        pod.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received, b"upload");
     }
 
     #[tokio::test]
