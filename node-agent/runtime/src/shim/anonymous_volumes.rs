@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read};
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use libcontainer::oci_spec::runtime::Mount;
-use rustix::fs::{AtFlags, CWD, SeekFrom, Timespec, Timestamps, XattrFlags, seek};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, SeekFrom, Timespec, Timestamps, XattrFlags, seek};
 
 use super::protocol::AnonymousVolumes;
 use crate::error::{Error, Result};
@@ -19,9 +19,6 @@ use crate::limits::{LAYER_DEPTH_MAX, PATH_BYTES_MAX, SYMLINKS_MAX};
 use crate::lsm::relabel::relabel;
 use crate::spec::mounts::bind;
 use crate::sys::files;
-
-/// The extended attribute that stores file capabilities.
-const CAPABILITIES: &str = "security.capability";
 
 /// Creates the volumes from the mounted root file system, and adds them to the container's OCI spec.
 ///
@@ -96,7 +93,7 @@ struct Copier {
 }
 
 impl Copier {
-    /// Copies a tree without following symlinks. Devices and FIFOs are skipped.
+    /// Copies a tree without following symlinks. Devices and sockets are skipped.
     fn copy(&mut self, from: &Path, to: &Path, depth: usize) -> io::Result<()> {
         let found = fs::symlink_metadata(from)?;
         let inode = (found.dev(), found.ino());
@@ -122,16 +119,34 @@ impl Copier {
             if found.nlink() > 1 {
                 self.linked.insert(inode, to.to_path_buf());
             }
+        } else if found.file_type().is_fifo() {
+            rustix::fs::mknodat(CWD, to, FileType::Fifo, Mode::empty(), 0)?;
         } else {
             return Ok(());
         }
         set_attributes(to, &found)?;
-        let mut value = [0_u8; 64];
-        if let Ok(length) = rustix::fs::lgetxattr(from, CAPABILITIES, &mut value[..]) {
-            rustix::fs::lsetxattr(to, CAPABILITIES, &value[..length], XattrFlags::empty())?;
-        }
-        Ok(())
+        copy_extended_attributes(from, to)
     }
+}
+
+/// Copies the attributes that a layer can have: file capabilities, ACLs and `user.*`.
+fn copy_extended_attributes(from: &Path, to: &Path) -> io::Result<()> {
+    let mut names = vec![0_u8; rustix::fs::llistxattr_query(from).unwrap_or(0)];
+    if names.is_empty() {
+        return Ok(());
+    }
+    let length = rustix::fs::llistxattr(from, &mut names[..])?;
+    let prefixes = ["security.capability", "system.posix_acl_", "user."];
+    for name in names[..length].split(|byte| *byte == 0) {
+        if prefixes.iter().any(|prefix| name.starts_with(prefix.as_bytes()))
+            && let Ok(size) = rustix::fs::lgetxattr_query(from, name)
+        {
+            let mut value = vec![0_u8; size];
+            let size = rustix::fs::lgetxattr(from, name, &mut value[..])?;
+            rustix::fs::lsetxattr(to, name, &value[..size], XattrFlags::empty())?;
+        }
+    }
+    Ok(())
 }
 
 /// Copies a file and keeps its holes, which do not count toward the image's size.
@@ -218,6 +233,19 @@ mod tests {
         Copier { bytes_left: 1 << 20, linked: BTreeMap::new() }.copy(&from, &to, 0).unwrap();
         assert!(fs::read(&from).unwrap() == fs::read(&to).unwrap());
         assert!(to.metadata().unwrap().blocks() * 512 < 1 << 20);
+    }
+
+    #[test]
+    fn fifos_and_extended_attributes_are_copied() {
+        let directory = tempfile::tempdir().unwrap();
+        let [from, to] = ["from", "to"].map(|name| directory.path().join(name));
+        fs::create_dir(&from).unwrap();
+        rustix::fs::mknodat(CWD, from.join("pipe"), FileType::Fifo, Mode::RUSR, 0).unwrap();
+        // Some file systems have no extended attributes.
+        let is_set = rustix::fs::lsetxattr(&from, "user.kind", b"data", XattrFlags::empty()).is_ok();
+        Copier { bytes_left: 1 << 20, linked: BTreeMap::new() }.copy(&from, &to, 0).unwrap();
+        assert!(to.join("pipe").metadata().unwrap().file_type().is_fifo());
+        assert_eq!(rustix::fs::lgetxattr_query(&to, "user.kind").ok(), is_set.then_some(4));
     }
 
     #[test]
