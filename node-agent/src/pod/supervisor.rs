@@ -125,6 +125,7 @@ impl Supervisor {
     /// Runs until shutdown, then drops the workers. Containers keep running.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let work = async {
+            let force_deleted = collect_force_deletions(&self.pods);
             let mut changes = self.pods.changes();
             // Static pods are managed without waiting for the API server, which may itself be a static pod.
             let mut files = interval_at(Instant::now(), limits::MANIFESTS_CHECK);
@@ -151,7 +152,13 @@ impl Supervisor {
                         relist.reset();
                         strays.reset_immediately();
                     }
-                    keys = changes.next_batch(), if self.synced => self.on_pod_changes(keys, &shutdown),
+                    keys = changes.next_batch(), if self.synced => {
+                        let uids = std::mem::take(&mut *force_deleted.lock());
+                        for worker in uids.iter().filter_map(|uid| self.workers.get(uid)) {
+                            worker.send_input(Input::ForceDeleted);
+                        }
+                        self.on_pod_changes(keys, &shutdown);
+                    }
                     event = next_event(&mut self.events) => match event {
                         Some(event) => self.on_runtime_event(event),
                         None => {
@@ -455,6 +462,23 @@ impl Supervisor {
         let task = self.tasks.spawn(removal.map(|()| Exit::Ended));
         self.uids.insert(task.id(), uid);
     }
+}
+
+/// Collects the UIDs of pods that are removed without a grace period. A batch of changes hides the update that
+/// precedes such a removal. Without that update, as after a cluster restore, a pod keeps its grace period.
+fn collect_force_deletions(pods: &Informer<Pod>) -> Arc<parking_lot::Mutex<Vec<String>>> {
+    let uids = Arc::new(parking_lot::Mutex::new(Vec::new()));
+    let collected = Arc::downgrade(&uids);
+    pods.on_later_change(move |change| {
+        let last = change.object();
+        if change.new.is_none()
+            && last.metadata.deletion_grace_period_seconds == Some(0)
+            && let Some(uids) = collected.upgrade()
+        {
+            uids.lock().push(spec::uid(last).to_owned());
+        }
+    });
+    uids
 }
 
 async fn next_event(

@@ -117,7 +117,7 @@ pub struct Memory {
     pub is_stopping: bool,
     /// Whether the pod has been removed from the API server.
     pub removed: bool,
-    /// Whether the removal has ended the grace period. The watch may skip the update that says so.
+    /// Whether the removal has ended the grace period.
     pub is_force_deleted: bool,
     /// Whether the pod has ResourceClaims that are still prepared.
     pub holds_claims: bool,

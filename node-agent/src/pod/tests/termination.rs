@@ -48,6 +48,25 @@ async fn a_deleted_pod_gets_its_grace_period_and_is_cleaned_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_removed_pod_keeps_its_grace_period_unless_it_was_force_deleted() {
+    for (is_forced, stop) in [(true, "stop_container web 2"), (false, "stop_container web 300")] {
+        let node = Node::start().await;
+        let web = json!({"name": "web", "image": "web:1"});
+        node.create(json!({"terminationGracePeriodSeconds": 300, "containers": [web]})).await;
+        // The fake API announces a removal only if the pod has a finalizer.
+        node.merge(json!({"metadata": {"finalizers": is_forced.then_some(["example.com/a"])}})).await;
+        node.wait_for_pod("ready", is_ready).await;
+        let deletion = client::DeleteParams::default().grace_period(0);
+        node.client.namespaced::<Pod>("default").delete_with("p", &deletion).await.unwrap();
+        if is_forced {
+            node.merge(json!({"metadata": {"finalizers": null}})).await;
+        }
+        node.wait_until("it is removed", || node.runtime.counts() == (0, 0)).await;
+        assert_eq!(node.count(stop), 1, "{:?}", node.runtime.calls());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn sidecars_run_their_hooks_at_once_and_share_the_grace_period() {
     let node = Node::start().await;
     let sidecar = |name: &str| {

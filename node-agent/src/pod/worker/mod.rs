@@ -45,8 +45,10 @@ use crate::{
 pub enum Input {
     /// The pod's desired state.
     Desired(Arc<Pod>),
-    /// The pod was removed.
+    /// The pod was removed, and keeps its grace period.
     Removed,
+    /// The pod was removed by a deletion without a grace period. No other input follows.
+    ForceDeleted,
 }
 
 /// Why a worker exited.
@@ -256,10 +258,8 @@ impl Worker {
         self.emit(event);
         let input = self.signals.input.borrow_and_update().clone();
         match input {
-            Input::Removed => {
-                self.memory.removed = true;
-                self.memory.is_force_deleted = !spec::is_static(&self.wanted);
-            }
+            Input::Removed => self.memory.removed = true,
+            Input::ForceDeleted => (self.memory.removed, self.memory.is_force_deleted) = (true, true),
             Input::Desired(pod) if Arc::ptr_eq(&pod, &self.wanted) => {}
             // A cluster restore has undone the deletion. Termination cannot be reversed, so this worker cleans
             // up, and the supervisor then starts a new one.
@@ -480,7 +480,10 @@ impl Handle {
 
     /// Sends the pod's latest state from the API.
     pub fn send_input(&self, input: Input) {
-        self.input.send_replace(input);
+        let is_final = matches!(*self.input.borrow(), Input::ForceDeleted);
+        if !is_final {
+            self.input.send_replace(input);
+        }
     }
 
     /// Wakes the worker after a change in the runtime.
