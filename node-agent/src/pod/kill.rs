@@ -82,7 +82,7 @@ impl Kill {
 
 /// Runs a step that precedes the stop signal. Returns its result, unless the grace period ended first, and the
 /// remaining grace period in seconds.
-async fn within<T>(grace_s: i64, step: impl Future<Output = T>) -> (Option<T>, i64) {
+pub(super) async fn within<T>(grace_s: i64, step: impl Future<Output = T>) -> (Option<T>, i64) {
     let begun = tokio::time::Instant::now();
     let result = tokio::time::timeout(Duration::from_secs(u64::try_from(grace_s).unwrap_or(0)), step).await;
     let used = i64::try_from(begun.elapsed().as_secs()).unwrap_or(grace_s);

@@ -3,7 +3,11 @@
 //! Pods that exist in the runtime but not in the API are stopped and removed once the pod list has synced.
 //! Only their CRI labels and annotations are available.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    path::PathBuf,
+    sync::Arc,
+};
 
 use client::{Informer, error::chain};
 use futures::future::join_all;
@@ -11,7 +15,7 @@ use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::{effects, hook};
+use super::{effects, hook, kill};
 use crate::{
     cri::{self, Selector, labels, v1},
     limits, log_archive,
@@ -20,26 +24,23 @@ use crate::{
 };
 
 /// Removes an orphaned pod. Called again later if it fails.
+///
+/// The pod gets its whole grace period, because a cluster restore removes pods while the agent is stopped.
 pub async fn remove(shared: Arc<Shared>, uid: String) {
-    match remove_all(&shared, &uid, limits::GRACE_S_MIN).await {
+    match remove_all(&shared, &uid, i64::MAX).await {
         Ok(()) => info!(uid, "removed an orphaned pod"),
         Err(e) => warn!(uid, error = %e, "cannot remove an orphaned pod"),
     }
 }
 
-/// Stops a pod that has no worker with a grace period of `grace_s` seconds, and removes its containers,
-/// sandboxes and files.
-pub async fn remove_all(shared: &Arc<Shared>, uid: &str, grace_s: i64) -> cri::Result<()> {
+/// Stops a pod that has no worker with a grace period of at most `grace_s_max` seconds, and removes its
+/// containers, sandboxes and files.
+pub async fn remove_all(shared: &Arc<Shared>, uid: &str, grace_s_max: i64) -> cri::Result<()> {
     let selector = || Selector::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
     let containers = shared.runtime.list_containers(selector()).await?;
     let sandboxes = shared.runtime.list_sandboxes(selector()).await?;
     let running = containers.iter().filter(|c| c.state == v1::ContainerState::ContainerRunning as i32);
-    let stops = running.map(|container| async move {
-        let limit = Duration::from_secs(u64::try_from(grace_s).unwrap_or(0));
-        // The container is stopped whatever becomes of its hook.
-        let _ = tokio::time::timeout(limit, Box::pin(pre_stop(shared, container))).await;
-        shared.runtime.stop_container(&container.id, grace_s.max(limits::SIGNAL_GRACE_S_MIN)).await
-    });
+    let stops = running.map(|container| stop(shared, container, grace_s_max));
     // Stopping the sandbox kills the containers that remain.
     for error in join_all(stops).await.into_iter().filter_map(Result::err) {
         warn!(uid, %error, "cannot stop a container of an orphaned pod");
@@ -59,14 +60,21 @@ pub async fn remove_all(shared: &Arc<Shared>, uid: &str, grace_s: i64) -> cri::R
     Ok(())
 }
 
-/// Runs the preStop hook in a container's annotations, which a list may omit.
-async fn pre_stop(shared: &Shared, listed: &v1::Container) -> Option<()> {
-    let status = shared.runtime.container_status(&listed.id).await.ok()?;
+/// Stops a container according to its annotations, which a list may omit.
+async fn stop(shared: &Shared, listed: &v1::Container, grace_s_max: i64) -> cri::Result<()> {
+    let status = shared.runtime.container_status(&listed.id).await?;
+    let grace_s = grace_s(&status.annotations).min(grace_s_max);
+    let (_, left_s) = kill::within(grace_s, Box::pin(pre_stop(shared, listed, &status))).await;
+    shared.runtime.stop_container(&listed.id, left_s.max(limits::SIGNAL_GRACE_S_MIN)).await
+}
+
+async fn pre_stop(shared: &Shared, listed: &v1::Container, status: &v1::ContainerStatus) -> Option<()> {
     let handler: LifecycleHandler = api::json::from_str(status.annotations.get(labels::PRE_STOP)?).ok()?;
     let sandbox = shared.runtime.sandbox_status(&listed.pod_sandbox_id).await.ok()?;
     let own_ip = sandbox.network.map(|network| network.ip).filter(|ip| !ip.is_empty());
     let pod_ip = own_ip.or_else(|| shared.host_ips().into_iter().next())?;
-    let container = Container::default();
+    let ports = status.annotations.get(labels::PORTS).and_then(|text| api::json::from_str(text).ok());
+    let container = Container { ports, ..Container::default() };
     let target = hook::Target {
         runtime: &*shared.runtime,
         container: &container,
@@ -115,7 +123,7 @@ pub async fn await_replacements(shared: &Shared, pods: &Informer<Pod>, pod: &Pod
         let running: Vec<(&str, i64)> = containers
             .iter()
             .filter(|c| c.state == v1::ContainerState::ContainerRunning as i32)
-            .filter_map(|c| Some((c.labels.get(labels::POD_UID)?.as_str(), grace_s(c))))
+            .filter_map(|c| Some((c.labels.get(labels::POD_UID)?.as_str(), grace_s(&c.annotations))))
             .collect();
         let waited_s = since.elapsed().saturating_sub(limits::REPLACEMENT_KILL_WAIT).as_secs();
         let waited_s = i64::try_from(waited_s).unwrap_or(i64::MAX);
@@ -128,8 +136,8 @@ pub async fn await_replacements(shared: &Shared, pods: &Informer<Pod>, pod: &Pod
     }
 }
 
-fn grace_s(container: &v1::Container) -> i64 {
-    let noted = container.annotations.get(labels::GRACE).and_then(|text| text.parse().ok());
+fn grace_s(annotations: &HashMap<String, String>) -> i64 {
+    let noted = annotations.get(labels::GRACE).and_then(|text| text.parse().ok());
     noted.unwrap_or(limits::GRACE_S_DEFAULT).max(limits::GRACE_S_MIN)
 }
 
@@ -144,7 +152,7 @@ impl Inventory {
     /// Lists all sandboxes and containers.
     pub async fn take(runtime: &dyn cri::Runtime) -> cri::Result<Self> {
         let mut pods: BTreeMap<String, BTreeMap<String, i32>> = BTreeMap::new();
-        let mut add = |labels_of: &std::collections::HashMap<String, String>, id: &str, state: i32| {
+        let mut add = |labels_of: &HashMap<String, String>, id: &str, state: i32| {
             if let Some(uid) = labels_of.get(labels::POD_UID) {
                 pods.entry(uid.clone()).or_default().insert(id.to_owned(), state);
             }

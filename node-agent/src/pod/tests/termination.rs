@@ -261,7 +261,7 @@ async fn events_omit_the_command_and_output_of_a_failed_hook() {
 
 #[tokio::test(start_paused = true)]
 async fn the_pre_stop_hook_runs_for_an_orphan_and_after_a_failed_post_start_hook() {
-    for (is_orphan, stop) in [(true, "stop_container web 2"), (false, "stop_container web 30")] {
+    for is_orphan in [true, false] {
         let mut node = Node::start().await;
         let mut hooks = json!({"preStop": {"exec": {"command": ["drain"]}}});
         if !is_orphan {
@@ -276,7 +276,7 @@ async fn the_pre_stop_hook_runs_for_an_orphan_and_after_a_failed_post_start_hook
             node.client.namespaced::<Pod>("default").delete_with("p", &deletion).await.unwrap();
             node.start_agent();
         }
-        node.wait_until("it is stopped", || node.count(stop) > 0).await;
+        node.wait_until("it is stopped", || node.count("stop_container web 30") > 0).await;
         assert!(node.count("exec_sync web drain") > 0, "{is_orphan}");
     }
 }
