@@ -240,6 +240,8 @@ impl Supervisor {
         match self.workers.get(&uid) {
             Some(worker) => worker.send_input(Input::Desired(pod)),
             None if self.retired.contains(&uid) && worker::is_dispensable(&pod) => {}
+            // The cleanup would remove the worker's containers and files. The pod is revisited afterward.
+            None if self.orphans.contains(&uid) => {}
             None => self.spawn_worker(uid, pod, shutdown),
         }
     }
@@ -277,7 +279,7 @@ impl Supervisor {
     fn spawn_static_workers(&mut self, shutdown: &CancellationToken) {
         let statics = self.shared.statics.read().clone();
         for (uid, pod) in &statics {
-            if self.workers.contains_key(uid) {
+            if self.workers.contains_key(uid) || self.orphans.contains(uid) {
                 continue;
             }
             let name = (spec::namespace(pod), spec::name(pod));
@@ -315,6 +317,7 @@ impl Supervisor {
         let node = spec::of(&pod).node_name.as_deref();
         assert_eq!(node, Some(self.shared.options.node_name.as_str()), "N2: only the pod's own node runs it");
         assert!(!self.workers.contains_key(&uid), "N2: a pod has one worker at most");
+        assert!(!self.orphans.contains(&uid), "N1: an orphan has no worker");
         debug!(pod = spec::full_name(&pod), "starting a pod worker");
         let (handle, worker) = Handle::new(Arc::clone(&self.shared), Arc::clone(&pod));
         let work = std::panic::AssertUnwindSafe(worker.run(Arc::clone(&self.finished), shutdown.clone()));

@@ -188,3 +188,23 @@ async fn static_pods_are_restarted_and_replaced_before_the_pods_are_listed() {
     assert_eq!(node.count("start_container web"), 3);
     assert_eq!(node.count("stop_container app"), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_returns_while_it_is_removed_as_an_orphan_starts_afterward() {
+    let mut node = Node::start().await;
+    let own = json!({"metadata": {"name": "n1"}});
+    node.client.create::<ApiNode>(&serde_json::from_value(own).unwrap()).await.unwrap();
+    let file = node.dir.path().join("manifests/p.yaml");
+    let text =
+        manifest("web:1").replace("name: web", "name: web, lifecycle: {preStop: {sleep: {seconds: 25}}}");
+    fs::create_dir(node.dir.path().join("manifests")).unwrap();
+    fs::write(&file, &text).unwrap();
+    node.mirror("a ready mirror", is_ready).await;
+    node.stop_agent().await;
+    fs::remove_file(&file).unwrap();
+    node.start_agent();
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    fs::write(&file, &text).unwrap();
+    node.mirror("another ready mirror", is_ready).await;
+    assert_eq!((node.count("remove_sandbox"), node.count("run_sandbox")), (1, 2));
+}
