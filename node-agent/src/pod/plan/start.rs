@@ -237,7 +237,12 @@ pub(super) fn end(
     let is_hurried = memory.busy.contains(&Key::Kill(id.clone()))
         && memory.kills.get(&id).is_some_and(|under_way| grace_s < *under_way);
     let is_whole_pod = plan.stopping || observed.usable_sandbox(spec::host_network(pod)).is_none();
-    let waits_for = if is_whole_pod { stop::predecessors(context, container) } else { Vec::new() };
+    let waits_for = match (is_hurried, is_whole_pod) {
+        // The stop in progress sends the signal after the hook. This one only enforces the earlier deadline.
+        (true, _) => vec![id.clone()],
+        (false, true) => stop::predecessors(context, container),
+        (false, false) => Vec::new(),
+    };
     let action = Action::Kill { id, name, grace_s, message, again, waits_for };
     if is_hurried {
         plan.actions.push(action);

@@ -181,7 +181,7 @@ fn a_pod_terminates_in_order_and_a_shorter_grace_period_overrides() {
     memory.kills.insert("a-0".into(), 9);
     assert!(names(&decide(&pod, &observed, &memory)).is_empty());
     memory.kills.insert("a-0".into(), 30);
-    assert_eq!(names(&decide(&pod, &observed, &memory)), ["kill a 9"]);
+    assert_eq!(names(&decide(&pod, &observed, &memory)), ["kill a 9 after a-0"]);
 }
 
 #[test]
