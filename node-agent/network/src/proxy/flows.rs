@@ -21,10 +21,9 @@ impl Udp {
     pub fn is_stale(&self, before: &Self, service_cidrs: &[IpNet], flow: &Flow) -> bool {
         let is_translated = flow.endpoint != flow.destination;
         match self.serving(flow) {
-            // There is no better endpoint, and the current one may be only briefly unready.
-            Some(serving) if serving.is_empty() => false,
-            // A flow that started before the Service had endpoints bypasses NAT.
-            Some(_) if !is_translated => true,
+            // A client that never pauses would otherwise keep sending to a deleted pod's address.
+            Some(serving) if serving.is_empty() => is_translated,
+            // This includes untranslated flows, which started before the Service had endpoints.
             Some(serving) => !serving.contains(&(flow.endpoint.ip(), flow.endpoint.port())),
             // The Service was deleted. If that happened while the agent was down, `before` does not list the
             // Service, and the flow can be recognized only by its destination being in a Service CIDR.
@@ -51,7 +50,12 @@ mod tests {
         let at = |address: &str, port: u16| (address.parse().unwrap(), port);
         let serving = BTreeSet::from([at("10.244.0.2", 53)]);
         let now = Udp {
-            services: [(at("10.96.0.5", 53), serving.clone()), (at("10.96.0.6", 53), BTreeSet::new())].into(),
+            services: [
+                (at("10.96.0.5", 53), serving.clone()),
+                (at("10.96.0.6", 53), BTreeSet::new()),
+                (at("192.0.2.1", 53), [at("192.0.2.1", 53)].into()),
+            ]
+            .into(),
             node_ports: [(30053, serving.clone())].into(),
         };
         let before = Udp { node_ports: [(30054, serving)].into(), ..Udp::default() };
@@ -61,7 +65,10 @@ mod tests {
             ("10.96.0.5:53", "10.244.0.3:53", true),
             ("10.96.0.5:53", "10.244.0.2:54", true),
             ("10.96.0.5:53", "10.96.0.5:53", true),
-            ("10.96.0.6:53", "10.244.0.2:53", false),
+            ("10.96.0.6:53", "10.244.0.2:53", true),
+            ("10.96.0.6:53", "10.96.0.6:53", false),
+            // A host-network pod can be an endpoint at the Service's own external address.
+            ("192.0.2.1:53", "192.0.2.1:53", false),
             ("10.96.0.7:53", "10.244.0.2:53", true),
             ("10.97.0.7:53", "10.244.0.2:53", true),
             // Cluster DNS has an address in the Service CIDR, but its traffic is not translated like that of
