@@ -9,6 +9,7 @@ mod affinity;
 mod bridges;
 mod checksums;
 mod clusterset;
+mod external;
 mod host_ports;
 mod isolation;
 mod service_cidrs;

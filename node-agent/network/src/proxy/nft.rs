@@ -216,6 +216,7 @@ fn skeleton(text: &mut String, options: &Options, chains: usize) {
 \tchain input {{
 \t\ttype filter hook input priority filter; policy accept;
 \t\tct state new {node_key} @dead-node-ports reject with {icmp} type port-unreachable
+\t\tct state new {dead}
 \t\tct state new {at_pool} reject with {icmp} type port-unreachable
 \t}}
 \tchain guard {{
