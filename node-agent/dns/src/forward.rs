@@ -100,6 +100,11 @@ impl Forwarder {
         self.domains.iter().any(|(domain, _)| zone.zone_of(domain) && domain.zone_of(name))
     }
 
+    /// Whether `name` belongs to a stub domain that is a proper subdomain of `zone`.
+    pub fn has_stub_domain_below(&self, zone: &Name, name: &Name) -> bool {
+        self.domains.iter().any(|(domain, _)| zone.zone_of(domain) && domain != zone && domain.zone_of(name))
+    }
+
     /// Queries the servers responsible for `name`, with the type, class and flags of `request`.
     pub async fn lookup(&self, client: Client, name: &Name, request: &Message) -> Reply {
         self.relay(client, name, request).await.unwrap_or_else(|| Reply::empty(ResponseCode::ServFail))

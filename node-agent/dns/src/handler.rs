@@ -159,6 +159,9 @@ impl Handler {
         if self.is_imported(forwarder, name) {
             return Some(cluster_set::answer(&self.table.borrow(), name, kind));
         }
+        if forwarder.has_stub_domain_below(&self.zone.domain, name) {
+            return None;
+        }
         let table = self.table.borrow();
         self.zone.answer(&*table, name, kind).or_else(|| {
             let ips = table.node(name.to_ascii().trim_end_matches('.'))?;

@@ -282,6 +282,16 @@ async fn the_longest_stub_domain_is_queried_and_its_answers_are_cached() {
 }
 
 #[tokio::test]
+async fn a_stub_domain_can_delegate_a_part_of_the_cluster_domain() {
+    let dns = Running::start().await;
+    let (other, _) = other_server([192, 0, 2, 1]).await;
+    let stubs = json!({"east.svc.cluster.local": [other], "cluster.local": [other]});
+    dns.configure(json!({"stubDomains": stubs.to_string()})).await;
+    dns.wait_for("www.east.svc.cluster.local.", RecordType::A, &["192.0.2.1"]).await;
+    assert_eq!(dns.lookup("www.west.svc.cluster.local.", RecordType::A).await.0, ResponseCode::NXDomain);
+}
+
+#[tokio::test]
 async fn autopath_answers_the_first_question_of_a_pod() {
     let dns = Running::start().await;
     let (upstream, _) = other_server([192, 0, 2, 1]).await;
