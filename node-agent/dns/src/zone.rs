@@ -158,7 +158,10 @@ impl Zone {
             [namespace, "svc" | "pod"] => {
                 Answer { exists: source.has_namespace(namespace), ..Answer::default() }
             }
-            [dashed, namespace, "pod"] => pod(source, name, kind, dashed, namespace),
+            // As in CoreDNS, a pod's name can have a prefix of up to two labels, such as a virtual host.
+            [prefix @ .., dashed, namespace, "pod"] if prefix.len() <= 2 => {
+                pod(source, name, kind, dashed, namespace)
+            }
             [service, namespace, "svc"] => self.service(source, name, kind, namespace, service),
             [protocol, service, namespace, "svc"] if protocol.starts_with('_') => {
                 Answer { exists: source.service(namespace, service).is_some(), ..only(false, name, vec![]) }
@@ -444,6 +447,7 @@ mod tests {
         check("10-244-0-9.default.pod.cluster.local.", RecordType::A, &["10.244.0.9"]);
         check("fd00--9.default.pod.cluster.local.", RecordType::AAAA, &["fd00::9"]);
         check("fd00--9.default.pod.cluster.local.", RecordType::A, &[]);
+        check("bucket.10-244-0-9.default.pod.cluster.local.", RecordType::A, &["10.244.0.9"]);
         check("5.0.96.10.in-addr.arpa.", RecordType::PTR, &["web.default.svc.cluster.local."]);
         check("dns-version.cluster.local.", RecordType::TXT, &["1.1.0"]);
     }
