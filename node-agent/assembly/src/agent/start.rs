@@ -76,9 +76,9 @@ pub(super) async fn start(options: &Options, tasks: &TaskSet<Error>) -> Result<n
     let own_address = node.monitor_address()?;
     let dns_feed = node.start_dns().await?;
     let remote_nodes = node.connect_other_clusters();
-    node.start_service_proxy(&remote_nodes).await?;
+    let proxy_recorder = node.start_service_proxy(&remote_nodes).await?;
     node.tasks.spawn_endless("the firewall check", warn_of_firewalls(options.firewall()));
-    node.start_load_balancers();
+    node.start_load_balancers(proxy_recorder);
     let policies = node.enforce_policies().await?;
     let ingress_metrics = node.start_ingress(&remote_nodes, policies.clone()).await?;
     node.publish_network_settings(public_key);
@@ -162,30 +162,31 @@ impl Wiring<'_> {
         remote_nodes
     }
 
-    async fn start_service_proxy(&self, remote_nodes: &RemoteNodes) -> Result<(), Error> {
+    /// Returns the event recorder of the service proxy, unless the proxy is disabled.
+    async fn start_service_proxy(&self, remote_nodes: &RemoteNodes) -> Result<Option<Recorder>, Error> {
         let Self { options, tasks, informers, health, .. } = self;
         if !self.is_enabled(Component::ServiceProxy) {
             for proxy in options.proxies() {
                 proxy.remove().await.map_err(Error::network)?;
             }
-            return Ok(());
+            return Ok(None);
         }
         let serving = health.clone().serve(options.name.clone(), informers.clone(), self.stop());
         tasks.spawn_essential_infallible("the service proxy health server", serving);
         let (recorder, events) = Recorder::new(self.client(), "service-proxy", &options.name);
-        // This task exits when the last recorder is dropped, and only proxies keep one.
+        // This task exits when the last recorder is dropped, which happens only at shutdown.
         tasks.spawn_essential_infallible("the service proxy event recorder", events.run(self.stop()));
         for proxy in options.proxies() {
             let proxy = proxy.with_recorder(recorder.clone()).with_reachability(remote_nodes.reachability());
             let running = proxy.reporting_to(health.clone()).run(informers.clone(), self.stop());
             tasks.spawn_essential_infallible("the service proxy", running);
         }
-        Ok(())
+        Ok(Some(recorder))
     }
 
-    fn start_load_balancers(&self) {
+    fn start_load_balancers(&self, proxy_recorder: Option<Recorder>) {
         let name = self.options.name.clone();
-        let health = self.is_enabled(Component::ServiceProxy).then(|| self.health.clone());
+        let health = proxy_recorder.map(|recorder| (self.health.clone(), recorder));
         let running = network::load_balancer::run(name, self.informers.clone(), health, self.stop());
         self.tasks.spawn_essential_infallible("load balancers", running);
     }

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use client::{Informer, events::Recorder};
+use k8s_openapi::api::core::v1::Service;
 use serde_json::json;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
@@ -13,21 +15,42 @@ use crate::{
 };
 
 /// Listens on the `healthCheckNodePort` of each Service, opening and closing ports as Services change.
-pub(super) async fn serve(mut plans: watch::Receiver<Plan>, proxies: Health) {
+pub(super) async fn serve(
+    mut plans: watch::Receiver<Plan>,
+    proxies: Health,
+    recorder: Recorder,
+    services: Informer<Service>,
+) {
     // Each port has a `JoinSet` with one task, which is aborted when the set is dropped.
     let mut open: BTreeMap<u16, JoinSet<()>> = BTreeMap::new();
     while plans.changed().await.is_ok() {
-        let wanted: Vec<u16> = plans.borrow_and_update().health_checks.keys().copied().collect();
-        open.retain(|port, _| wanted.contains(port));
-        for port in wanted {
-            let (plans, proxies) = (plans.clone(), proxies.clone());
+        let wanted = plans.borrow_and_update().health_checks.clone();
+        open.retain(|port, _| wanted.contains_key(port));
+        for (port, (key, _)) in wanted {
             open.entry(port).or_insert_with(|| {
-                JoinSet::from_iter([async move {
-                    accept(probes::bind(&probes::wildcard_addresses(port)).await, port, plans, proxies).await
-                }])
+                let (plans, proxies) = (plans.clone(), proxies.clone());
+                let (recorder, service) = (recorder.clone(), services.get(&key));
+                let report = move |why: String| {
+                    if let Some(service) = service {
+                        recorder.warning(&*service, "FailedToStartServiceHealthcheck", why);
+                    }
+                };
+                JoinSet::from_iter([
+                    async move { accept(bind(port, report).await, port, plans, proxies).await },
+                ])
             });
         }
     }
+}
+
+/// Binds a health check port. If it is unavailable, reports that once and waits for it.
+async fn bind(port: u16, report: impl FnOnce(String)) -> TcpListener {
+    let addresses = probes::wildcard_addresses(port);
+    match TcpListener::bind(addresses.as_slice()).await {
+        Ok(listener) => return listener,
+        Err(error) => report(format!("cannot serve health checks on port {port}: {error}")),
+    }
+    probes::bind(&addresses).await
 }
 
 /// Serves health checks on one port, ignoring the request path.
@@ -53,6 +76,18 @@ mod tests {
     use client::ObjectKey;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_port_in_use_is_reported_and_bound_later() {
+        let other = TcpListener::bind("0.0.0.0:0").await.unwrap();
+        let (port, mut reported) = (other.local_addr().unwrap().port(), String::new());
+        let report = |why| {
+            reported = why;
+            drop(other);
+        };
+        assert_eq!(bind(port, report).await.local_addr().unwrap().port(), port);
+        assert!(reported.contains(&format!("port {port}")), "{reported}");
+    }
 
     #[tokio::test]
     async fn a_node_is_healthy_while_it_has_a_ready_pod() {

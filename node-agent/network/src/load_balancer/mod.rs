@@ -19,7 +19,7 @@ mod speaker;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
-use client::{Informers, peers::Peers};
+use client::{Informers, events::Recorder, peers::Peers};
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -33,14 +33,14 @@ use crate::proxy::Health;
 pub async fn run(
     node_name: String,
     informers: Informers,
-    proxies: Option<Health>,
+    proxies: Option<(Health, Recorder)>,
     shutdown: CancellationToken,
 ) {
     let (plans, current) = watch::channel(Plan::default());
     let planned = async {
         let health = async {
-            if let Some(proxies) = proxies {
-                health::serve(current.clone(), proxies).await;
+            if let Some((proxies, recorder)) = proxies {
+                health::serve(current.clone(), proxies, recorder, informers.get()).await;
             }
         };
         tokio::join!(follow(&node_name, &informers, plans), health)
