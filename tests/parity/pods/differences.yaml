@@ -10,6 +10,9 @@ intended:
 - reason: On cgroup v1, a privileged container's hierarchies keep the host's nosuid, nodev and noexec flags, which have no effect there.
   shapes: .*privileged.*|host-(everything|read-only|not-recursive|slave|shared)
   lines: ['mount /sys/fs/cgroup/\S+: (cgroup2? rw),nosuid,nodev,noexec,(.*) => \1,\2']
+- reason: Masked files are mounts of the container's own null device, even if a volume replaces /dev/null.
+  shapes: host-dev-null
+  lines: ['mount /proc/\S+: (\w+ rw),.* => \1,.*']
 - reason: A volume at /sys gives an unprivileged container no writable cgroups, and the runtime creates nothing inside it.
   shapes: host-sys|mount-at-sys
   lines: ['mount /sys/fs/cgroup\S*: .* => (cgroup ro,.*|\(absent\))', 'kubelet /volumes/\S+/v0/fs\S*: .* => \(absent\)']
