@@ -64,6 +64,9 @@ intended:
 older reference:
 - reason: Kubelet 1.34 and containerd 1.7 do not report a container's user or the resources of a whole pod.
   lines: ['status\.(\w+\.\w+\.user\.linux|allocatedResources|resources)\.\S+: \(absent\) => .*']
+- reason: Older versions of runc do not make all mounts shared in a container with a Bidirectional volume.
+  shapes: host-shared
+  lines: ['mount \S+: .* => \S+ \S+ shared.*']
 - reason: Kubelet 1.34 keeps the quotes of a value in an environment file.
   shapes: env-file
   lines: ["env A: 'a' => a"]

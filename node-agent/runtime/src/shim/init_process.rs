@@ -59,6 +59,8 @@ pub struct InitExecutor {
     /// Whether any container of the pod can have `CAP_SYS_PTRACE`.
     pub has_tracer: bool,
     overmounts: Rc<Overmounts>,
+    /// Whether a volume propagates to the host. As in runc, all mounts are then shared, in new peer groups.
+    shares_mounts: bool,
     users: Option<Rc<UserNamespaceHandle>>,
     /// The existing PID namespace to join, if any.
     joining: Option<Rc<OwnedFd>>,
@@ -101,6 +103,8 @@ impl Plan {
                 namespace.typ() == LinuxNamespaceType::Pid && namespace.path().is_some()
             })
             .find_map(|namespace| namespace.path().clone());
+        let options = document.mounts().iter().flatten().filter_map(|mount| mount.options().as_ref());
+        let shares_mounts = options.flatten().any(|option| option == "rshared");
         let overmounts = Rc::new(Overmounts::take_from(&mut document)?);
         let users = users.map(|users| UserNamespaceHandle::open(users, true)).transpose()?.map(Rc::new);
         let mut joining = None;
@@ -123,6 +127,7 @@ impl Plan {
                 has_terminal,
                 has_tracer: true,
                 overmounts,
+                shares_mounts,
                 users,
                 joining,
                 outcome: Rc::new(write),
@@ -178,9 +183,7 @@ impl Executor for InitExecutor {
     /// Finishes the mounts. libcontainer calls this inside the new root before reporting the container as
     /// created, so incomplete mounts are never visible.
     fn validate(&self, _: &Spec) -> std::result::Result<(), ExecutorValidationError> {
-        finish_root()
-            .and_then(|()| self.overmounts.apply())
-            .map_err(|error| ExecutorValidationError::ArgValidationError(error.chain()))?;
+        self.finish_mounts().map_err(|error| ExecutorValidationError::ArgValidationError(error.chain()))?;
         // Create the working directory again, because a volume may hide the one that the shim created in the
         // image.
         create_directory(Path::new("/"), &self.process.0.cwd().to_string_lossy());
@@ -189,6 +192,20 @@ impl Executor for InitExecutor {
 }
 
 impl InitExecutor {
+    /// Attaches the remaining mounts, and corrects the details in which libcontainer differs from runc.
+    fn finish_mounts(&self) -> Result<()> {
+        // `/dev` is still the runtime's tmpfs. The link exists only if the kernel has `/proc/kcore`, and a
+        // volume may have taken its place.
+        let _ = renameat_with(CWD, "/dev/kcore", CWD, "/dev/core", RenameFlags::NOREPLACE);
+        let propagate = |how| mount_change("/", how).map_err(Error::system("setting the root's propagation"));
+        propagate(MountPropagationFlags::PRIVATE)?;
+        self.overmounts.apply()?;
+        if self.shares_mounts {
+            propagate(MountPropagationFlags::SHARED | MountPropagationFlags::REC)?;
+        }
+        Ok(())
+    }
+
     /// Executes the container's command. Returns only on failure.
     fn run(&self) -> Result<()> {
         self.close_files_and_drop_privileges(self.filter.as_ref())?;
@@ -218,13 +235,6 @@ impl InitExecutor {
         close_all_but(&kept)?;
         self.process.drop_privileges(filter, users)
     }
-}
-
-/// Corrects two details in which libcontainer's root differs from runc's. `/dev` is still the runtime's tmpfs.
-fn finish_root() -> Result<()> {
-    // The link exists only if the kernel has `/proc/kcore`, and a volume may have taken its place.
-    let _ = renameat_with(CWD, "/dev/kcore", CWD, "/dev/core", RenameFlags::NOREPLACE);
-    mount_change("/", MountPropagationFlags::PRIVATE).map_err(Error::system("making the root private"))
 }
 
 /// Detaches from the controlling terminal, so that the command's session can acquire it.

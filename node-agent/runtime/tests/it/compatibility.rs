@@ -307,3 +307,15 @@ fn the_root_and_proc_are_private_and_the_core_link_has_its_usual_name() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn a_bidirectional_volume_makes_the_root_shared() {
+    in_a_pod("rshared", async |node, pod| {
+        let propagation = MountPropagation::PropagationBidirectional.into();
+        let mounts = vec![Mount { propagation, ..host_mount("/volume", &node.path("volume")) }];
+        let security = LinuxContainerSecurityContext { privileged: true, ..Default::default() };
+        let script = "grep -q ' / rw[^ ]* shared:[0-9]* - overlay' /proc/self/mountinfo";
+        let config = ContainerConfig { mounts, ..with(shell("main", script), security) };
+        assert_eq!(node.run_to_exit(pod, config).await.exit_code, 0);
+    });
+}
