@@ -77,8 +77,8 @@ pub struct Watchdog {
     storage_due: Timestamp,
     clock: Clock,
     started: Instant,
-    /// Whether the pod informer has been synced long enough for the pod workers to have started. Until then,
-    /// a pod whose worker has not started yet would be mistaken for a terminated pod.
+    /// Whether the pod workers had started when this check began. Until then, a running pod would be mistaken
+    /// for a terminated pod.
     has_workers: bool,
 }
 
@@ -140,6 +140,7 @@ impl Watchdog {
         self.thresholds.retain(is_own);
         self.soft.retain(is_own);
         loop {
+            self.has_workers = self.shared.allocations.is_complete();
             let evicted = self.check_thresholds().await;
             if let Some(evicted) = &evicted {
                 self.wait_for_end_of(evicted).await;
@@ -149,9 +150,7 @@ impl Watchdog {
             // Also wait after an eviction that removed files, because some file systems report freed space
             // with a delay.
             if evicted.is_none_or(|evicted| evicted.discards_files) {
-                let is_synced = self.is_synced();
                 tokio::time::sleep(limits::EVICTION_CHECK).await;
-                self.has_workers = is_synced;
             }
         }
     }

@@ -9,7 +9,10 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     path::Path,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use k8s_openapi::api::core::v1::{Container, Node, Pod, ResourceRequirements};
@@ -148,6 +151,7 @@ pub struct Allocations {
     /// The agent's own port, which pods cannot use.
     own_port: Option<HostPort>,
     pods: Mutex<Pods>,
+    is_complete: AtomicBool,
     freed: watch::Sender<()>,
     preemptions: watch::Sender<()>,
 }
@@ -308,6 +312,16 @@ impl Allocations {
         if self.pods.lock().remove(uid).is_some() {
             self.freed.send_replace(());
         }
+    }
+
+    /// Records that the allocations of the pods in the API have been restored since the agent started.
+    pub fn set_complete(&self) {
+        self.is_complete.store(true, Ordering::Release);
+    }
+
+    /// Whether [`Self::set_complete`] was called. Until then, a pod without an allocation may be running.
+    pub fn is_complete(&self) -> bool {
+        self.is_complete.load(Ordering::Acquire)
     }
 
     /// Whether a pod has an allocation.

@@ -205,6 +205,7 @@ impl Supervisor {
         for key in &keys {
             self.on_pod_change(key, shutdown);
         }
+        self.shared.allocations.set_complete();
         self.batch.cancel();
     }
 

@@ -5,7 +5,10 @@ use std::{fs, sync::Arc, time::Duration};
 use client::Informers;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{Node, is_ready, phase};
@@ -92,4 +95,28 @@ async fn the_images_of_finished_pods_are_removed_before_a_pod_is_evicted_for_dis
     let order = ["remove_container", "remove_image", "stop_container"];
     let at = order.map(|call| calls.iter().position(|recorded| recorded.starts_with(call)));
     assert!(at[0].is_some() && at.is_sorted(), "{calls:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_running_pod_is_not_discarded_as_terminated_while_the_agent_starts() {
+    let mut node = Node::start().await;
+    node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
+    let pod = node.wait_for_pod("ready", is_ready).await;
+    node.stop_agent().await;
+    // This agent starts no workers, like one that waits for a slow runtime.
+    let shared = node.start_agent();
+    node.stop_agent().await;
+    assert!(shared.options.log_dir_of(&pod).exists() && !shared.allocations.holds(spec::uid(&pod)));
+
+    let shutdown = CancellationToken::new();
+    let pods = Informers::new(Arc::new(node.objects.clone()), shutdown.clone()).get::<Pod>();
+    pods.wait_synced().await;
+    let always = Threshold::parse(&[("nodefs.available".into(), "1Ei".into())].into()).unwrap();
+    let (orders, mut received) = mpsc::channel(1);
+    let watchdog = Watchdog::new(shared, pods, orders, always, SoftThresholds::default());
+    let checks = async {
+        assert!(timeout(limits::EVICTION_CHECK * 6, received.recv()).await.is_err());
+        shutdown.cancel();
+    };
+    tokio::join!(Box::pin(watchdog.run(shutdown.clone())), checks);
 }
