@@ -100,20 +100,9 @@ pub struct Threshold {
 }
 
 impl Threshold {
-    /// Parses thresholds such as `memory.available: 100Mi` or `nodefs.available: 10%`. The values `0%` and
-    /// `100%` disable a threshold.
+    /// Parses thresholds such as `memory.available: 100Mi` or `nodefs.available: 10%`. The values `0`, `0%`
+    /// and `100%` disable a threshold.
     pub fn parse(options: &BTreeMap<String, String>) -> Result<Vec<Self>, Error> {
-        let all = Self::parse_bounds(options)?;
-        match all.iter().find(|threshold| threshold.bound == Bound::Amount(0)) {
-            Some(zero) => Err(Error::Options(format!(
-                "eviction threshold {} must be positive; use 0% to disable it",
-                zero.signal.name()
-            ))),
-            None => Ok(all),
-        }
-    }
-
-    fn parse_bounds(options: &BTreeMap<String, String>) -> Result<Vec<Self>, Error> {
         let one = |(name, text): (&String, &String)| {
             // The kubelet ignores these too, and applies the thresholds of the disk that holds the layers.
             if ["containerfs.available", "containerfs.inodesFree"].contains(&name.as_str()) {
@@ -168,7 +157,7 @@ impl Bound {
 
 /// Parses `evictionMinimumReclaim`.
 pub(crate) fn minimum_reclaims(options: &BTreeMap<String, String>) -> Result<Vec<Threshold>, Error> {
-    Threshold::parse_bounds(options).map(with_allocatable)
+    Threshold::parse(options).map(with_allocatable)
 }
 
 /// Applies `minimums` to the thresholds that are `due` for an eviction, and lifts them from the others.
@@ -292,7 +281,7 @@ mod tests {
             ("99.5%", Some(1)),
             ("100.5%", None),
             ("-1%", None),
-            ("0", None),
+            ("0", Some(1)),
             ("NaN%", None),
         ] {
             assert_eq!(parse(&[("imagefs.available", text)]).ok().map(|all| all.len()), count, "{text}");
