@@ -75,8 +75,8 @@ enum Error {
 /// The sources of the credentials that all pods of a node share.
 #[derive(Default)]
 pub struct Providers {
-    /// The possible locations of the node's `config.json`. The first valid file is used.
-    docker_configs: Vec<PathBuf>,
+    /// The possible locations of the node's `config.json` or `.dockercfg`. The first valid file is used.
+    docker_configs: Vec<(PathBuf, Format)>,
     plugins: Vec<(Provider, Cache)>,
 }
 
@@ -118,8 +118,12 @@ struct Credentials {
 impl Providers {
     /// Loads the providers configured in `options`.
     pub fn load(options: &Options) -> Result<Self, crate::Error> {
-        let docker_configs =
-            [options.kubelet_dir().join("config.json"), options.root_dir.join("config.json")].into();
+        let docker_configs = [("config.json", Format::ConfigJson), (".dockercfg", Format::Dockercfg)]
+            .into_iter()
+            .flat_map(|(name, format)| {
+                [(options.kubelet_dir().join(name), format), (options.root_dir.join(name), format)]
+            })
+            .collect();
         let Some(path) = &options.image_credential_provider_config else {
             return Ok(Self { docker_configs, plugins: Vec::new() });
         };
@@ -153,7 +157,7 @@ impl Providers {
                 }
             }
         }
-        let parse = |path: &PathBuf| keyring::parse(&fs::read(path).ok()?, Format::ConfigJson);
+        let parse = |(path, format): &(PathBuf, Format)| keyring::parse(&fs::read(path).ok()?, *format);
         let stored = self.docker_configs.iter().find_map(parse).unwrap_or_default();
         [stored, provided].into_iter().flat_map(|entries| keyring::select(&repository, entries)).collect()
     }
@@ -296,11 +300,19 @@ mod tests {
     async fn the_nodes_docker_configuration_precedes_the_providers() {
         let dir = tempfile::tempdir().unwrap();
         let providers = load(&dir, &response("Image", None), &json!({})).unwrap();
-        let config = json!({"auths": {"*.example.com": {"username": "node", "password": "x"}}});
+        let entry = |user: &str| json!({"*.example.com": {"username": user, "password": "x"}});
         fs::create_dir(dir.path().join("agent")).unwrap();
-        fs::write(dir.path().join("agent/config.json"), config.to_string()).unwrap();
-        let found = providers.credentials("a.example.com/team/app").await;
-        assert_eq!(found.into_iter().map(|auth| auth.username).collect::<Vec<_>>(), ["node", "team", "all"]);
+        for (file, config, user) in [
+            (".dockercfg", entry("legacy"), "legacy"),
+            ("config.json", json!({"auths": entry("node")}), "node"),
+        ] {
+            fs::write(dir.path().join("agent").join(file), config.to_string()).unwrap();
+            let found = providers.credentials("a.example.com/team/app").await;
+            assert_eq!(
+                found.into_iter().map(|auth| auth.username).collect::<Vec<_>>(),
+                [user, "team", "all"]
+            );
+        }
     }
 
     #[tokio::test]
