@@ -73,7 +73,10 @@ impl Issued {
         let builder =
             ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let (chain, key) = self.parsed();
-        Arc::new(builder.with_client_cert_verifier(verifier).with_single_cert(chain, key).unwrap()).into()
+        // `with_single_cert` would reject a version 1 certificate.
+        let key = default_provider().key_provider.load_private_key(key).unwrap();
+        let resolver = Arc::new(rustls::sign::SingleCertAndKey::from(CertifiedKey::new(chain, key)));
+        Arc::new(builder.with_client_cert_verifier(verifier).with_cert_resolver(resolver)).into()
     }
 }
 

@@ -236,3 +236,60 @@ async fn an_ingress_speaks_tls_to_its_pods_or_passes_it_through() {
     assert_eq!(connection.send(get("own.io/"), "").await.unwrap().pod["x-forwarded-for"], Value::Null);
     assert!(authority.connect(site.at(SECURE), "closed.io", None).await.is_none());
 }
+
+/// Created by `openssl x509 -req -signkey`. It has no alternative names, and was valid for one day.
+const VERSION_1: &str = "\
+-----BEGIN CERTIFICATE-----
+MIIBFjCBvQIUWE7NmFf9Y9cYXJ/s2okVheuNhJswCgYIKoZIzj0EAwIwDjEMMAoG
+A1UEAwwDd2ViMB4XDTI3MDEwNTA0MTgxNVoXDTI3MDEwNjA0MTgxNVowDjEMMAoG
+A1UEAwwDd2ViMFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEGIvb+Y3DD+zjo1K/
+yMeFJhKpja+vVbIs4flLqZDKTqsa5YV2DEX/WQfQ0qwyV2TrWtXtGcSWqw6wigZB
+n6f8ajAKBggqhkjOPQQDAgNIADBFAiEAvzu/VsevkRQ6kXgCqlIQMbP2Bkhbopp3
+ZV2/El35D0MCIEEPcn4os/9F0ETVTxWvTrso9KRU4Y8vAQ/0wYbHdaDR
+-----END CERTIFICATE-----
+-----BEGIN PRIVATE KEY-----
+MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQgK57k7n1S06Mh8WJ2
+rm2iluRdr15ZAlNxMJSnMJ7B4vehRANCAAQYi9v5jcMP7OOjUr/Ix4UmEqmNr69V
+sizh+UupkMpOqxrlhXYMRf9ZB9DSrDJXZOta1e0ZxJarDrCKBkGfp/xq
+-----END PRIVATE KEY-----
+";
+
+fn self_signed(change: fn(&mut rcgen::CertificateParams)) -> Issued {
+    let mut params = rcgen::CertificateParams::new(["web.io".to_owned()]).unwrap();
+    change(&mut params);
+    let key = key_pair::generate().unwrap();
+    let certificate = params.self_signed(&key).unwrap().pem();
+    Issued { certificate, key: key.serialize_pem(), was_requested: Arc::default() }
+}
+
+#[tokio::test]
+async fn a_backend_may_have_a_self_signed_certificate() {
+    let version_1 =
+        Issued { certificate: VERSION_1.into(), key: VERSION_1.into(), was_requested: Arc::default() };
+    // Each row has the status through a Gateway whose policy trusts the certificate itself.
+    for (own, verified) in [
+        (self_signed(|_| {}), 200),
+        (self_signed(|params| params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained)), 200),
+        (self_signed(|params| params.not_after = rcgen::date_time_ymd(2000, 1, 1)), 502),
+        (version_1, 502),
+    ] {
+        let (site, pod) = (Site::start().await, Pod::start(Some(own.acceptor(None))).await);
+        site.service("web", &[pod.port]).await;
+        for protocol in ["HTTPS", "GRPCS"] {
+            let name = protocol.to_lowercase();
+            site.ingress(&name, &format!("{name}.io/"), "web", &[("backend-protocol", protocol)]).await;
+            site.until(&format!("{name}.io/"), 200).await;
+        }
+
+        let site = Site::start().await;
+        site.service("web", &[pod.port]).await;
+        site.authority("pod", &own.certificate).await;
+        let mut validation = authorities("pod");
+        validation["hostname"] = "web.io".into();
+        let spec = json!({"targetRefs": [{"group": "", "kind": "Service", "name": "web"}], "validation": validation});
+        site.put::<BackendTLSPolicy>("web", json!({"spec": spec})).await;
+        site.gateway(json!([{"name": "web", "protocol": "HTTP", "port": PLAIN}]), Value::Null).await;
+        site.route::<HTTPRoute>("web", json!([{"backendRefs": to("web")}])).await;
+        site.until("a.io/", verified).await;
+    }
+}
