@@ -293,3 +293,23 @@ async fn a_backend_may_have_a_self_signed_certificate() {
         site.until("a.io/", verified).await;
     }
 }
+
+#[tokio::test]
+async fn a_pod_may_end_its_response_without_closing_tls() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let (site, listener) = (Site::start().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap());
+    site.service("web", &[listener.local_addr().unwrap().port()]).await;
+    let acceptor = self_signed(|_| {}).acceptor(None);
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (mut stream, mut request) = (acceptor.accept(stream).await.unwrap(), Vec::new());
+            while !request.ends_with(b"\r\n\r\n") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            stream.write_all(b"HTTP/1.0 200 OK\r\n\r\n7").await.unwrap();
+            stream.flush().await.unwrap();
+        }
+    });
+    site.ingress("web", "a.io/", "web", &[("backend-protocol", "HTTPS")]).await;
+    assert_eq!(site.until("a.io/", 200).await.pod, 7);
+}

@@ -45,7 +45,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for DeferredReset<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let room = buf.remaining();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        match ready!(Pin::new(&mut self.stream).poll_read(cx, buf)) {
+            // Many servers end a response without a length by closing without TLS's `close_notify`.
+            Err(why) if why.kind() == ErrorKind::UnexpectedEof => {}
+            result => result?,
+        }
         let is_end = room > 0 && buf.remaining() == room;
         self.is_drained |= is_end;
         // A regular end would make a truncated response without a length look complete.
