@@ -28,7 +28,8 @@ const GUARDS: [&str; 13] = [
 ];
 
 /// Prefixes of annotation names that look security-relevant, but can be ignored without granting more access.
-const HARMLESS: [&str; 6] = [
+const HARMLESS: [&str; 7] = [
+    "auth-request-redirect",
     "auth-signin",
     "auth-cache-",
     "auth-keepalive",
@@ -95,6 +96,13 @@ impl<'a> Annotations<'a> {
         // and they are reported as unsupported.
         let foreign = all.into_iter().flatten().filter(|(key, _)| is_foreign(key));
         unread.extend(foreign.map(|(key, value)| (key.as_str(), (key.as_str(), value.trim()))));
+        // Charts render unset values as empty, which ingress-nginx ignores. The exceptions would open the
+        // site if a value is missing by mistake.
+        unread.retain(|name, (_, value)| {
+            !value.is_empty()
+                || matches!(*name, "auth-type" | "auth-url" | "cors-allow-origin")
+                || name.ends_with("-source-range") && !name.starts_with("denylist")
+        });
         let has_guard = unread.keys().any(|name| is_guard(name));
         Self { unread, has_guard, broken: Vec::new(), ignored: Vec::new() }
     }

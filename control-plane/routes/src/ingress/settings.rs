@@ -199,7 +199,7 @@ fn canary(of: &mut Annotations<'_>, budget: &mut Budget<'_>) -> Option<Canary> {
         return None;
     }
     let pattern = of.read("canary-by-header-pattern", |text| budget.compile(text).ok()).map(Text::Pattern);
-    let value = of.parse::<String>("canary-by-header-value").filter(|value| !value.is_empty());
+    let value = of.parse::<String>("canary-by-header-value");
     Some(Canary {
         header: of.parse("canary-by-header"),
         header_value: value.map(Text::Exact).or(pattern),

@@ -286,7 +286,7 @@ impl Site {
 /// Ingresses as regular expressions.
 pub(super) fn regex_hosts(ingress: &Ingress) -> Vec<Key> {
     let mut annotations = Annotations::new(ingress.metadata.annotations.as_ref());
-    let target = annotations.peek("rewrite-target").filter(|to| !to.is_empty());
+    let target = annotations.peek("rewrite-target");
     let is_pattern = annotations.flag("use-regex").unwrap_or_default();
     let has_pattern = |rule: &&IngressRule| {
         let mut paths = rule.http.iter().flat_map(|http| &http.paths);

@@ -635,3 +635,22 @@ fn cors_follows_ingress_nginx() {
         assert_eq!(cors.handles(&http::Method::OPTIONS, &asked), expect.is_some(), "{allowed}");
     }
 }
+
+#[test]
+fn annotations_without_an_effect_on_access_do_not_close_the_site() {
+    for (annotation, expect) in [
+        (("configuration-snippet", "\n"), "a"),
+        (("proxy-body-size", ""), "a"),
+        (("limit-rps", ""), "a"),
+        (("denylist-source-range", ""), "a"),
+        (("canary", ""), "a"),
+        (("auth-request-redirect", "/home"), "a"),
+        (("auth-url", ""), "503"),
+    ] {
+        assert_eq!(
+            get(&plan(&[site("site", "a.io/", "a", &[annotation])]), 80, "a.io/"),
+            expect,
+            "{annotation:?}"
+        );
+    }
+}
