@@ -155,6 +155,17 @@ pub enum Rank {
     LastResort,
 }
 
+/// A path and its backend, as written in an Ingress.
+#[derive(Debug, Default)]
+pub struct IngressPath {
+    /// The path before normalization.
+    pub text: Arc<str>,
+    /// The name of the Service.
+    pub service: String,
+    /// The name or number of the Service's port.
+    pub port: String,
+}
+
 /// A routing rule for requests, or for a host's connections.
 #[derive(Clone, Debug)]
 pub struct Rule {
@@ -164,6 +175,8 @@ pub struct Rule {
     pub rank: Rank,
     /// The path matcher.
     pub path: Path,
+    /// The source of the rule, if it is a path or the default backend of an Ingress.
+    pub ingress_path: Option<Arc<IngressPath>>,
     /// Additional match conditions.
     pub conditions: Conditions,
     /// The weighted backends.
@@ -181,6 +194,7 @@ impl Rule {
             owner: Arc::clone(owner),
             rank: Rank::Listed,
             path,
+            ingress_path: None,
             conditions: Conditions::default(),
             backends: Arc::new(backends),
             canary: None,
@@ -252,13 +266,18 @@ impl Table {
         self.hosts.get_or_insert(host, Vec::new).push(rule);
     }
 
-    /// Sorts the rules by Gateway API precedence.
+    /// Sorts the rules by Gateway API precedence. As in ingress-nginx, Ingress paths of equal length are in
+    /// descending order, so that `/docs` precedes `/(.*)`.
     pub fn order(&mut self) {
         for rules in self.hosts.values_mut() {
-            rules.sort_by_key(|Rule { rank, path, conditions: of, .. }| {
+            rules.sort_by_key(|Rule { rank, path, ingress_path, conditions: of, .. }| {
+                let (is_inexact, length) = path.order();
+                let text = ingress_path.as_ref().map(|path| &path.text);
                 (
                     *rank,
-                    path.order(),
+                    is_inexact,
+                    text.map_or(length, |text| usize::MAX - text.len()),
+                    text.cloned().map(std::cmp::Reverse),
                     of.method.is_none(),
                     usize::MAX - of.headers.len(),
                     usize::MAX - of.query.len(),

@@ -25,6 +25,8 @@ pub struct Variables<'a> {
     pub headers: &'a HeaderMap,
     /// The Ingress.
     pub owner: &'a Owner,
+    /// The path of the Ingress that matched.
+    pub ingress_path: Option<&'a crate::table::IngressPath>,
 }
 
 impl<'a> Variables<'a> {
@@ -70,6 +72,8 @@ impl<'a> Variables<'a> {
             "request_id" | "req_id" => header("x-request-id").into(),
             "namespace" => self.owner.key.0.as_str().into(),
             "ingress_name" => self.owner.key.1.as_str().into(),
+            "service_name" => self.ingress_path.map_or("", |path| path.service.as_str()).into(),
+            "service_port" => self.ingress_path.map_or("", |path| path.port.as_str()).into(),
             _ => match name.split_once('_')? {
                 ("http", name) => header(&name.replace('_', "-")).into(),
                 ("arg", name) => find(query.split('&'), name).into(),
@@ -91,6 +95,7 @@ pub fn are_known(template: &str) -> bool {
         uri: &Uri::default(),
         headers: &HeaderMap::new(),
         owner: &Owner::default(),
+        ingress_path: None,
     };
     template.matches('$').count() <= limits::URL_VARIABLES_MAX && empty.expand(template, &[]).is_some()
 }
@@ -129,6 +134,7 @@ mod tests {
             uri: &"/$host?x=1&y=2".parse().unwrap(),
             headers: &headers(&[("host", "a.io:8"), ("cookie", "a=b; sid=7"), ("x-name", "Ann #1")]),
             owner: &Owner::default(),
+            ingress_path: None,
         };
         for (template, expect) in [
             ("$scheme://$http_host/?rd=$request_uri", Some("https://a.io:8/?rd=/$host?x=1&y=2")),

@@ -101,6 +101,7 @@ impl Reader<'_, '_, '_> {
                     owner: Arc::clone(&self.owner),
                     rank: Rank::Listed,
                     path,
+                    ingress_path: None,
                     conditions,
                     backends: Arc::clone(&backends),
                     canary: None,

@@ -24,7 +24,7 @@ use crate::{
     path::ACME_CHALLENGES,
     pattern::{Budget, Pattern, Patterns},
     quota::Copies,
-    table::{Path, Rank, Rule},
+    table::{IngressPath, Path, Rank, Rule},
     tls::Identity,
 };
 
@@ -154,7 +154,7 @@ impl Site {
                 self.entries.push(Entry {
                     host: host.clone(),
                     path: Some(text.to_owned()),
-                    rule,
+                    rule: Rule { ingress_path: Some(as_written(text, &path.backend)), ..rule },
                     alias: None,
                 });
             }
@@ -163,6 +163,7 @@ impl Site {
             let shares = Shares::one(self.target(backend, backends));
             Rule {
                 rank: Rank::DefaultBackend,
+                ingress_path: Some(as_written("/", backend)),
                 ..Rule::new(&self.owner, Path::prefix("/"), shares, behavior_of("/"))
             }
         });
@@ -207,9 +208,7 @@ impl Site {
     fn target(&mut self, backend: &IngressBackend, backends: &mut Backends<'_>) -> Target {
         let service = backend.service.as_ref().ok_or("only Service backends are supported".to_owned());
         let found = service.and_then(|service| {
-            let port = service.port.clone().unwrap_or_default();
-            let port = port.name.map_or(PortRef::Number(port.number.unwrap_or_default()), PortRef::Name);
-            backends.find_or_follow((self.owner.key.0.clone(), service.name.clone()), port)
+            backends.find_or_follow((self.owner.key.0.clone(), service.name.clone()), port_of(backend))
         });
         let backend = found.map_err(|why| self.fault(NOT_SERVED, why)).unwrap_or_default();
         self.settings.target(backend)
@@ -294,6 +293,16 @@ pub(super) fn regex_hosts(ingress: &Ingress) -> Vec<Key> {
     };
     let rules = ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
     rules.filter(has_pattern).map(|rule| (key(&ingress.metadata).0, host_of(rule))).collect()
+}
+
+fn as_written(text: &str, backend: &IngressBackend) -> Arc<IngressPath> {
+    let service = backend.service.as_ref().map(|service| service.name.clone()).unwrap_or_default();
+    Arc::new(IngressPath { text: text.into(), service, port: port_of(backend).to_string() })
+}
+
+fn port_of(backend: &IngressBackend) -> PortRef {
+    let port = backend.service.as_ref().and_then(|service| service.port.clone()).unwrap_or_default();
+    port.name.map_or(PortRef::Number(port.number.unwrap_or_default()), PortRef::Name)
 }
 
 fn host_of(rule: &IngressRule) -> String {

@@ -654,3 +654,11 @@ fn annotations_without_an_effect_on_access_do_not_close_the_site() {
         );
     }
 }
+
+#[test]
+fn a_literal_path_precedes_a_catch_all_of_equal_length() {
+    for path in ["a.io/docs", "a.io/api/"] {
+        let plan = plan(&[site("1", "a.io/(.*)", "a", &[("use-regex", "true")]), site("2", path, "b", &[])]);
+        assert_eq!(get(&plan, 80, path), "b", "{path}");
+    }
+}

@@ -132,6 +132,7 @@ impl Exchange<'_> {
             uri: &head.uri,
             headers: &head.headers,
             owner: &self.rule.owner,
+            ingress_path: self.rule.ingress_path.as_deref(),
         }
     }
 

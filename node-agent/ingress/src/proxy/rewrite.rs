@@ -96,7 +96,17 @@ mod tests {
         static REST: LazyLock<(http::Method, http::HeaderMap, routes::Owner)> =
             LazyLock::new(Default::default);
         let ((method, headers, owner), client) = (&*REST, [192, 0, 2, 1].into());
-        Variables { scheme: "http", host: "x.io", port: 8080, client, method, uri, headers, owner }
+        Variables {
+            scheme: "http",
+            host: "x.io",
+            port: 8080,
+            client,
+            method,
+            uri,
+            headers,
+            owner,
+            ingress_path: None,
+        }
     }
 
     #[test]

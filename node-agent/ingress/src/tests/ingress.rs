@@ -234,3 +234,9 @@ async fn requests_and_responses_match_nginx_defaults() {
     assert!(got.header("strict-transport-security").starts_with("max-age="));
     assert_eq!(site.fetch(large("a.io/"), "").await.code, 308);
 }
+
+#[tokio::test]
+async fn the_host_for_a_pod_can_name_its_service() {
+    let site = Site::with_ingress(&[("upstream-vhost", "$service_name.$namespace.svc:$service_port")]).await;
+    assert_eq!(site.until("a.io/", 200).await.pod["host"], "web.ns.svc:80");
+}
