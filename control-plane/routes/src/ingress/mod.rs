@@ -252,7 +252,7 @@ fn serve(
             listener.mode = Mode::Closed;
         }
         let mut rule = entry.rule;
-        let has_tls = certificate.is_some() && tls_hosts.contains(host);
+        let has_tls = !host.is_empty() && tls_hosts.contains(host);
         if rule.behavior.redirects_to_tls && !has_tls && !passes_through {
             let copy = || Arc::new(Behavior { redirects_to_tls: false, ..Behavior::clone(&rule.behavior) });
             let behavior = without_redirect.entry(Arc::as_ptr(&rule.behavior)).or_insert_with(copy);

@@ -216,7 +216,7 @@ async fn requests_and_responses_match_nginx_defaults() {
     site.pod("web").await;
     let authority = Authority::new("ca");
     site.certificate("cert", &authority.issue(&["a.io"])).await;
-    site.ingress("web", "a.io/", "web", &[]).await;
+    site.ingress("web", "a.io/", "web", &[("ssl-redirect", "true")]).await;
     assert_eq!(site.until("a.io/a//b", 308).await.header("location"), "https://a.io/a//b");
     let challenge = site.fetch(get("a.io/.well-known/acme-challenge/x"), "").await;
     assert_eq!((challenge.code, challenge.header("strict-transport-security")), (200, ""));

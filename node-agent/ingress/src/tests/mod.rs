@@ -152,13 +152,15 @@ impl Site {
         self.put::<ConfigMap>(name, json!({"data": {"ca.crt": pem}})).await;
     }
 
-    /// Creates an Ingress from `host/path` to a Service. It uses the TLS Secret `cert` once that exists.
+    /// Creates an Ingress from `host/path` to a Service. It uses the TLS Secret `cert` once that exists,
+    /// and by default does not redirect to HTTPS.
     async fn ingress(&self, name: &str, url: &str, service: &str, annotations: &[(&str, &str)]) {
         let (host, path) = url.split_at(url.find('/').unwrap());
         let backend = json!({"service": {"name": service, "port": {"number": 80}}});
         let rule = json!({"host": host, "http": {"paths": [{"path": path, "pathType": "Prefix", "backend": backend}]}});
-        let annotations = annotations
+        let annotations = [("ssl-redirect", "false")]
             .iter()
+            .chain(annotations)
             .map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), json!(value)));
         let spec = json!({"ingressClassName": "k", "rules": [rule], "tls": [{"secretName": "cert"}]});
         self.put::<Ingress>(

@@ -59,8 +59,9 @@ async fn an_http2_connection_is_closed_only_when_it_is_idle() {
 
 #[tokio::test]
 async fn an_ingress_certificate_rotates_under_traffic() {
-    let site = Site::with_ingress(&[]).await;
-    site.until("a.io/", 200).await;
+    let site = Site::with_ingress(&[("ssl-redirect", "true")]).await;
+    // The redirect does not depend on the Secret.
+    site.until("a.io/", 308).await;
     let mut connections = Vec::new();
     for authority in ["old", "new"].map(Authority::new) {
         site.certificate("cert", &authority.issue(&["a.io"])).await;
@@ -229,7 +230,7 @@ async fn an_ingress_speaks_tls_to_its_pods_or_passes_it_through() {
         &[("ssl-passthrough", "true"), ("allowlist-source-range", "10.0.0.0/8")],
     )
     .await;
-    site.ingress("own", "own.io/", "web", &[("ssl-passthrough", "true")]).await;
+    site.ingress("own", "own.io/", "web", &[("ssl-passthrough", "true"), ("ssl-redirect", "true")]).await;
     site.until("a.io/", 200).await;
     site.until("own.io/", 308).await;
     let mut connection = connected(&site, &authority, "own.io", None).await;
