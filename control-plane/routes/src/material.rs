@@ -48,6 +48,8 @@ pub struct Material {
     pub(crate) version: Arc<str>,
     /// The certificate and key from `tls.crt` and `tls.key`.
     pub(crate) certificate: Result<Arc<CertifiedKey>, String>,
+    /// The most recent valid certificate of an earlier version of the Secret.
+    pub(crate) earlier_certificate: Option<Arc<CertifiedKey>>,
     /// The CAs from `ca.crt`.
     pub(crate) authorities: Result<Roots, String>,
     pub(crate) data: BTreeMap<String, Vec<u8>>,
@@ -68,6 +70,15 @@ impl Material {
         Self::new(&Source::ConfigMap(key(&map.metadata)), &map.metadata, data.collect())
     }
 
+    /// Remembers the certificate of the version that this one replaces, in case this one has none.
+    #[must_use]
+    pub fn replacing(self, previous: Option<&Self>) -> Self {
+        let earlier_certificate = previous
+            .filter(|_| self.certificate.is_err())
+            .and_then(|old| old.certificate.clone().ok().or_else(|| old.earlier_certificate.clone()));
+        Self { earlier_certificate, ..self }
+    }
+
     fn new(source: &Source, metadata: &ObjectMeta, data: BTreeMap<String, Vec<u8>>) -> Self {
         let resource_version = metadata.resource_version.clone();
         let version = format!("{source}@{}", resource_version.as_deref().unwrap_or_default()).into();
@@ -75,6 +86,7 @@ impl Material {
             resource_version,
             version,
             certificate: certificate(&data),
+            earlier_certificate: None,
             authorities: authorities(&data),
             data,
             users: Default::default(),

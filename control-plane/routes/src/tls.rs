@@ -36,6 +36,12 @@ impl Identity {
         Ok(Self { version: Arc::clone(&material.version), key })
     }
 
+    /// Returns the certificate that a Secret had before an invalid update.
+    pub(crate) fn read_earlier(lookup: Lookup<'_>, secret: Key) -> Option<Self> {
+        let material = lookup(&Source::Secret(secret))?;
+        Some(Self { version: Arc::clone(&material.version), key: material.earlier_certificate.clone()? })
+    }
+
     /// How much checking one host counts toward the namespace's limit on copies of rules.
     pub(crate) fn cost(&self) -> usize {
         1 + self.key.cert.first().map_or(0, |leaf| leaf.len()) / limits::CERTIFICATE_CHECK_BYTES

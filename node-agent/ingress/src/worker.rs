@@ -128,8 +128,11 @@ impl Worker {
     fn read_materials(&mut self, snapshot: &Snapshot) {
         let mut before = std::mem::take(&mut self.materials);
         let mut keep = |source: Source, version: &Option<String>, read: &dyn Fn() -> Material| {
-            let known = before.remove(&source).filter(|known| known.resource_version == *version);
-            self.materials.insert(source, known.unwrap_or_else(|| Arc::new(read())));
+            let material = match before.remove(&source) {
+                Some(known) if known.resource_version == *version => known,
+                previous => Arc::new(read().replacing(previous.as_deref())),
+            };
+            self.materials.insert(source, material);
         };
         for one in &snapshot.secrets {
             keep(Source::Secret(key(&one.metadata)), &one.metadata.resource_version, &|| {

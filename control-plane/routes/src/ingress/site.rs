@@ -260,23 +260,19 @@ impl Site {
                 hosts = served.iter().filter(|host| !host.is_empty()).cloned().collect();
             }
             let Some(secret) = tls.secret_name.clone().filter(|name| !name.is_empty()) else { continue };
-            match Identity::read(lookup, (self.owner.key.0.clone(), secret)) {
-                Ok(identity) => {
-                    // A certificate that is valid for an unlisted host precedes entries without hosts.
-                    if !unlisted.is_empty()
-                        && copies.spend(&self.owner.key.0, unlisted.len() * identity.cost())
-                    {
-                        let mut named: Vec<_> = identity
-                            .take_valid_hosts(&mut unlisted)
-                            .map(|host| (host, identity.clone()))
-                            .collect();
-                        named.append(&mut self.certificates);
-                        self.certificates = named;
-                    }
-                    self.certificates.extend(hosts.into_iter().map(|host| (host, identity.clone())))
-                }
-                Err(why) => self.fault(NOT_SERVED, why),
+            let secret = (self.owner.key.0.clone(), secret);
+            let current = Identity::read(lookup, secret.clone()).map_err(|why| self.fault(NOT_SERVED, why));
+            let Some(identity) = current.ok().or_else(|| Identity::read_earlier(lookup, secret)) else {
+                continue;
+            };
+            // A certificate that is valid for an unlisted host precedes entries without hosts.
+            if !unlisted.is_empty() && copies.spend(&self.owner.key.0, unlisted.len() * identity.cost()) {
+                let mut named: Vec<_> =
+                    identity.take_valid_hosts(&mut unlisted).map(|host| (host, identity.clone())).collect();
+                named.append(&mut self.certificates);
+                self.certificates = named;
             }
+            self.certificates.extend(hosts.into_iter().map(|host| (host, identity.clone())));
         }
     }
 }

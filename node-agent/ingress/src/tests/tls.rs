@@ -314,3 +314,17 @@ async fn a_pod_may_end_its_response_without_closing_tls() {
     site.ingress("web", "a.io/", "web", &[("backend-protocol", "HTTPS")]).await;
     assert_eq!(site.until("a.io/", 200).await.pod, 7);
 }
+
+#[tokio::test]
+async fn an_ingress_keeps_its_certificate_after_an_invalid_update() {
+    let (site, authority) = (Site::with_ingress(&[]).await, Authority::new("ca"));
+    let (old, new) = (authority.issue(&["a.io"]), authority.issue(&["a.io"]));
+    site.certificate("cert", &old).await;
+    connected(&site, &authority, "a.io", None).await;
+    // The password shows when the proxy has read the update.
+    site.ingress("marker", "b.io/", "web", &[("auth-type", "basic"), ("auth-secret", "cert")]).await;
+    site.secret("cert", &[("tls.crt", new.certificate.as_str()), ("tls.key", &old.key), ("auth", "a:b")])
+        .await;
+    site.until("b.io/", 401).await;
+    assert!(authority.connect(site.at(SECURE), "a.io", None).await.is_some());
+}
