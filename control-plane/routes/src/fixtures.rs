@@ -104,6 +104,9 @@ pub fn outcome(rule: Option<&Rule>, headers: &HeaderMap) -> String {
         (None, Some("10.0.0.1")) => "a".into(),
         (None, Some("10.0.0.2")) => "b".into(),
         (None, Some("10.0.0.3")) => "c".into(),
+        (None, None) if rule.rank == crate::table::Rank::LastResort && rule.backends.0.is_empty() => {
+            "404".into()
+        }
         (None, other) => other.unwrap_or("500").into(),
     }
 }

@@ -159,7 +159,7 @@ fn attach_canaries(sites: &mut [Site]) {
     }
     let mut rules = HashMap::new();
     for Site { owner, entries, settings, .. } in mains {
-        for entry in entries {
+        for entry in entries.iter_mut().filter(|entry| !entry.rule.backends.0.is_empty()) {
             rules.entry((owner.key.0.clone(), entry.place())).or_insert((entry, &*settings));
         }
     }

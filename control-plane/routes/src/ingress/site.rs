@@ -180,10 +180,10 @@ impl Site {
             let rank = if rules.is_empty() { Rank::DefaultBackend } else { Rank::LastResort };
             self.entries.push(entry(String::new(), Rule { rank, ..default }));
         } else if self.settings.canary.is_none() {
-            // A redirect applies to the whole host. A host without paths still presents its certificate.
+            // Redirects and access controls apply to the whole host, before the response 404.
             let rule = Rule::new(&self.owner, Path::prefix("/"), Shares::default(), behavior);
             let rule = Rule { rank: Rank::LastResort, ..rule };
-            let hosts = rules.iter().filter(|one| one.http.is_none() || behavior.redirect.is_some());
+            let hosts = rules.iter().filter(|one| needs_fallback(one));
             let hosts = hosts.map(host_of).filter(|host| !host.is_empty());
             self.entries.extend(hosts.map(|host| entry(host, rule.clone())));
         }
@@ -291,6 +291,15 @@ pub(super) fn regex_hosts(ingress: &Ingress) -> Vec<Key> {
     rules.filter(has_pattern).map(|rule| (key(&ingress.metadata).0, host_of(rule))).collect()
 }
 
+/// Whether a rule leaves paths of its host unmatched. A rule for ACME challenges alone does not count, because
+/// cert-manager adds it temporarily to a host that may be an alias.
+fn needs_fallback(rule: &IngressRule) -> bool {
+    rule.http.as_ref().is_none_or(|http| {
+        !http.paths.iter().any(|path| text_of(path) == "/" && path.path_type != "Exact")
+            && !http.paths.iter().all(|path| text_of(path).starts_with(ACME_CHALLENGES))
+    })
+}
+
 fn as_written(text: &str, backend: &IngressBackend) -> Arc<IngressPath> {
     let service = backend.service.as_ref().map(|service| service.name.clone()).unwrap_or_default();
     Arc::new(IngressPath { text: text.into(), service, port: port_of(backend).to_string() })
@@ -306,7 +315,13 @@ fn host_of(rule: &IngressRule) -> String {
 }
 
 fn text_of(path: &HTTPIngressPath) -> &str {
-    path.path.as_deref().filter(|text| !text.is_empty()).unwrap_or("/")
+    match path.path.as_deref().unwrap_or_default() {
+        "" => "/",
+        text if ACME_CHALLENGES.strip_suffix('/') == Some(text) && path.path_type != "Exact" => {
+            ACME_CHALLENGES
+        }
+        text => text,
+    }
 }
 
 fn names_all_hosts(spec: &IngressSpec) -> bool {

@@ -327,9 +327,11 @@ fn an_alias_has_all_rules_of_its_host_and_is_owned_like_one() {
 #[test]
 fn a_challenge_path_is_neither_guarded_nor_redirected() {
     let annotations = [("auth-url", "https://sso.io/"), ("rewrite-target", "https://b.io/$1")];
-    for (url, is_plain) in
-        [("a.io/.well-known/acme-challenge/token", true), ("a.io/.well-known/other", false)]
-    {
+    for (url, is_plain) in [
+        ("a.io/.well-known/acme-challenge/token", true),
+        ("a.io/.well-known/acme-challenge", true),
+        ("a.io/.well-known/other", false),
+    ] {
         let plan = plan(&[site("site", url, "a", &annotations)]);
         let of = &rule(&plan, 80, url).unwrap().behavior;
         assert_eq!((of.access.is_open(), of.redirect.is_none()), (is_plain, is_plain), "{url}");
@@ -661,4 +663,14 @@ fn a_literal_path_precedes_a_catch_all_of_equal_length() {
         let plan = plan(&[site("1", "a.io/(.*)", "a", &[("use-regex", "true")]), site("2", path, "b", &[])]);
         assert_eq!(get(&plan, 80, path), "b", "{path}");
     }
+}
+
+#[test]
+fn unlisted_paths_are_redirected_to_https_and_guarded() {
+    let plan = plan(&[site("site", "a.io/app", "a", &[("allowlist-source-range", "10.0.0.0/8")])]);
+    let of = &rule(&plan, 80, "a.io/").unwrap().behavior;
+    assert_eq!(
+        (get(&plan, 80, "a.io/"), of.redirects_to_tls, of.access.is_open()),
+        ("404".into(), true, false)
+    );
 }
