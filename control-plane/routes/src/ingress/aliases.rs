@@ -33,6 +33,10 @@ pub(super) enum Alias {
 
 /// Adds an entry for each alias of an Ingress.
 pub(super) fn add(site: &mut Site) {
+    // Rollout tools copy the annotations of the primary Ingress to its canary.
+    if site.settings.canary.is_some() {
+        return;
+    }
     let mut seen = HashSet::new();
     let hosts = site.entries.iter().map(|entry| entry.host.clone());
     let hosts: Vec<String> = hosts.filter(|host| !host.is_empty() && seen.insert(host.clone())).collect();

@@ -93,11 +93,14 @@ pub(super) fn read(of: &mut Annotations<'_>, access: Access, budget: &mut Budget
 
 fn behavior(of: &mut Annotations<'_>) -> Behavior {
     let (usual, read_timeout) = (Timeouts::default(), of.read("proxy-read-timeout", seconds));
+    let rewrites = of.peek("rewrite-target").is_some();
     let mut template = |name: &str, header: &'static str| {
         of.read(name, |value| is_url(value).then(|| (HeaderName::from_static(header), value.to_owned())))
     };
-    let templates =
-        [template("upstream-vhost", "host"), template("x-forwarded-prefix", "x-forwarded-prefix")];
+    let templates = [
+        template("upstream-vhost", "host"),
+        rewrites.then(|| template("x-forwarded-prefix", "x-forwarded-prefix")).flatten(),
+    ];
     let (rewrite, moved) = of.read("rewrite-target", rewrite_target).unwrap_or_default();
     Behavior {
         redirects_to_tls: of.flag("ssl-redirect").unwrap_or(true),
@@ -160,7 +163,9 @@ fn cors(of: &mut Annotations<'_>) -> Option<Cors> {
         headers: joined(&words_or("cors-allow-headers", CORS_HEADERS)),
         exposed: joined(&words_or("cors-expose-headers", "")),
         allows_credentials: of.flag("cors-allow-credentials").unwrap_or(true) && !is_for_all,
-        max_age_seconds: of.parse("cors-max-age").unwrap_or(CORS_MAX_AGE_SECONDS),
+        max_age_seconds: of
+            .parse::<i64>("cors-max-age")
+            .map_or(CORS_MAX_AGE_SECONDS, |age| u64::try_from(age).unwrap_or(0)),
         follows_nginx: true,
     })
 }

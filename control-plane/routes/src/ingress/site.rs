@@ -120,7 +120,9 @@ impl Site {
         // ingress-nginx does not rewrite a path that equals the target, such as `/` with the target `/`.
         let unchanged = match &behavior.rewrite {
             Some(Rewrite::Template(to)) => {
-                Some((to.as_str(), Arc::new(Behavior { rewrite: None, ..Behavior::clone(&behavior) })))
+                let mut plain = Behavior { rewrite: None, ..Behavior::clone(&behavior) };
+                plain.request_templates.retain(|(name, _)| name.as_str() != "x-forwarded-prefix");
+                Some((to.as_str(), Arc::new(plain)))
             }
             _ => None,
         };

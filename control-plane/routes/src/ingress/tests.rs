@@ -674,3 +674,30 @@ fn unlisted_paths_are_redirected_to_https_and_guarded() {
         ("404".into(), true, false)
     );
 }
+
+#[test]
+fn only_rewritten_paths_get_a_forwarded_prefix() {
+    for (target, expect) in [("", 0), ("/app", 0), ("/", 1)] {
+        let plan = plan(&[site(
+            "site",
+            "a.io/app",
+            "a",
+            &[("x-forwarded-prefix", "/app"), ("rewrite-target", target)],
+        )]);
+        assert_eq!(rule(&plan, 80, "a.io/app").unwrap().behavior.request_templates.len(), expect, "{target}");
+    }
+}
+
+#[test]
+fn a_negative_cors_age_disables_caching() {
+    let plan = plan(&[site("site", "a.io/", "a", &[("enable-cors", "true"), ("cors-max-age", "-1")])]);
+    assert_eq!(rule(&plan, 80, "a.io/").unwrap().behavior.cors.as_ref().unwrap().max_age_seconds, 0);
+}
+
+#[test]
+fn a_canary_may_repeat_the_aliases_of_its_primary() {
+    let alias = ("server-alias", "b.io");
+    let canary = [alias, ("canary", "true"), ("canary-weight", "100")];
+    let plan = plan(&[site("canary", "a.io/", "b", &canary), site("main", "a.io/", "a", &[alias])]);
+    assert_eq!((get(&plan, 80, "b.io/"), plan.faults.len()), ("b".into(), 0));
+}

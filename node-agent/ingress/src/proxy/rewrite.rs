@@ -16,7 +16,8 @@ pub fn rewritten(own: &Variables<'_>, by: &Path, to: &Rewrite) -> Option<PathAnd
     if path::has_parent_segment(&new) {
         return None;
     }
-    with_query(&new, own.uri).parse().ok()
+    // As in nginx, a final `?` drops the request's query.
+    new.strip_suffix('?').map_or_else(|| with_query(&new, own.uri), str::to_owned).parse().ok()
 }
 
 fn with_query(url: &str, of: &Uri) -> String {
@@ -127,6 +128,7 @@ mod tests {
             (pattern("^/app(/.*)"), template("$1"), "/app/a?b", Some("/a?b")),
             (pattern("^/app/?(.*)"), template("$1"), "/app", Some("/")),
             (pattern("^/(.*)"), template("/$host/$10"), "/v", Some("/x.io/v0")),
+            (Path::exact("/a"), template("/b?c=d?"), "/a?e", Some("/b?c=d")),
             (Path::exact("/a"), template("/b$1"), "/a", Some("/b")),
             (pattern("^/app"), template("/static/$arg_f"), "/app?f=../secret", None),
         ] {
