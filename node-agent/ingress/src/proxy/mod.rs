@@ -149,6 +149,13 @@ impl Proxy {
         headers::forward(&mut head.headers, sender, &host.authority);
         let (listener, rule) = match find(port, client, &host, &head) {
             Ok(found) => found,
+            // Load balancers that were set up for ingress-nginx probe this path.
+            Err(StatusCode::NOT_FOUND)
+                if head.uri.path() == "/healthz"
+                    && client.listener(port, &host.name).is_ok_and(|found| !found.belongs_to_gateway) =>
+            {
+                return self.no_route_reply(StatusCode::OK, started);
+            }
             Err(code) => return self.no_route_reply(code, started),
         };
         let target = rule.target(&head.headers, rand::random());

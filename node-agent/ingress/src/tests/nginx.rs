@@ -30,6 +30,8 @@ const REQUESTS: &[(&str, u16, &str)] = &[
     ("PROPFIND /HOST", 200, "{}"),
     ("GET / HTTP/1.1", 400, ""),
     ("GET / HTTP/1.0", 404, ""),
+    ("GET /healthz HTTP/1.0", 200, ""),
+    ("GET /healthz HTTP/1.1\r\nHost: r.io", 404, ""),
     ("GET / HTTP/1.0\r\nHost: a.io", 200, r#"{"version": "HTTP/1.1"}"#),
     ("GET / HTTP/1.1\r\nHost:", 400, ""),
     ("GET / HTTP/1.1\r\nHost: A.IO", 200, r#"{"host": "A.IO"}"#),
