@@ -261,8 +261,8 @@ impl Exchange<'_> {
         Ok(())
     }
 
-    /// Wraps the request body. Buffers a small body if the pod may need its length, or the rule enables
-    /// retries.
+    /// Wraps the request body. Buffers a small body if the pod may need its length, or the request may be
+    /// retried.
     async fn body(
         &self,
         head: &mut Parts,
@@ -286,7 +286,9 @@ impl Exchange<'_> {
             }
             return Ok(body);
         }
-        if !is_small || self.behavior.retry.is_none() {
+        let may_repeat =
+            self.behavior.retry.is_some() || self.behavior.buffers_requests && head.method.is_idempotent();
+        if !is_small || !may_repeat {
             return Ok(body);
         }
         let whole = timeout(limits::BUFFERED_BODY_TIMEOUT, Box::pin(body.collect()))

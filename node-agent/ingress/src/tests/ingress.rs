@@ -47,9 +47,9 @@ async fn requests_are_routed_to_current_pods() {
 async fn a_failed_request_is_retried_only_if_safe() {
     let site = Site::with_ingress(&[]).await;
     site.until("a.io/", 200).await;
-    for (method, expect) in [("GET", 200), ("POST", 502)] {
+    for (method, body, expect) in [("GET", "", 200), ("PUT", "body", 200), ("POST", "", 502)] {
         assert_eq!(
-            site.fetch(get(&format!("a.io/{method}/break-once")).method(method), "").await.code,
+            site.fetch(get(&format!("a.io/{method}/break-once")).method(method), body).await.code,
             expect
         );
     }
