@@ -24,6 +24,9 @@ const SERVICE_NAME: &str = "kubernetes.io/service-name";
 /// endpoints.
 const FALLBACK: &str = "multicluster.kontiki.io/fallback";
 
+/// The label that names the cluster from which an EndpointSlice was imported.
+const SOURCE_CLUSTER: &str = "multicluster.kubernetes.io/source-cluster";
+
 /// The API group of ServiceImports.
 pub(crate) const MULTICLUSTER: &str = "multicluster.x-k8s.io";
 
@@ -358,11 +361,27 @@ impl<'a> Backends<'a> {
         let mut references = endpoints.map(|one| &one.target_ref);
         let are_pods = references.all(|to| to.as_ref().is_some_and(|to| to.kind.as_deref() == Some("Pod")));
         let origin = if are_pods { Origin::Pods } else { Origin::Addresses };
+        // A hand-written slice often omits its ports or names them differently. An imported slice lists all
+        // ports that its cluster exports.
+        let is_listed = slices.clone().any(|slice| {
+            slice.metadata.labels.iter().any(|all| all.contains_key(SOURCE_CLUSTER))
+                || port_named(slice, name).is_some()
+        });
+        let number_in = |slice: &EndpointSlice| match (slice.ports.as_deref(), &port.target_port) {
+            _ if is_listed => port_named(slice, name),
+            (Some([only]), _) if name.is_empty() => only.port,
+            (_, Some(IntOrString::Int(number))) => Some(*number),
+            _ => None,
+        };
         let near = slices
             .clone()
             .filter(|slice| slice.metadata.labels.iter().all(|all| !all.contains_key(FALLBACK)));
-        let near: BTreeSet<SocketAddr> = near.flat_map(|slice| pods(slice, name)).collect();
-        let pods = if near.is_empty() { slices.flat_map(|slice| pods(slice, name)).collect() } else { near };
+        let near: BTreeSet<SocketAddr> = near.flat_map(|slice| pods(slice, number_in(slice))).collect();
+        let pods = if near.is_empty() {
+            slices.flat_map(|slice| pods(slice, number_in(slice))).collect()
+        } else {
+            near
+        };
         let speaks_http2 =
             port.app_protocol.as_deref().is_some_and(|by| by == "kubernetes.io/h2c" || by == "grpc");
         let backend = Backend::new(pods.into_iter().collect());
@@ -392,10 +411,12 @@ fn service_of(slice: &EndpointSlice) -> Option<Key> {
     Some((key(&slice.metadata).0, name.clone()))
 }
 
-/// Returns the addresses of a slice's ready endpoints for a Service port.
-fn pods<'a>(slice: &'a EndpointSlice, port: &str) -> impl Iterator<Item = SocketAddr> + 'a {
-    let mut ports = slice.ports.iter().flatten();
-    let port = ports.find(|one| one.name.as_deref().unwrap_or_default() == port).and_then(|one| one.port);
+fn port_named(slice: &EndpointSlice, name: &str) -> Option<i32> {
+    slice.ports.iter().flatten().find(|one| one.name.as_deref().unwrap_or_default() == name)?.port
+}
+
+/// Returns the addresses of a slice's ready endpoints, with this port.
+fn pods(slice: &EndpointSlice, port: Option<i32>) -> impl Iterator<Item = SocketAddr> + '_ {
     let port = port.and_then(|port| u16::try_from(port).ok());
     let endpoints = slice.endpoints.iter().flatten();
     let ready =
@@ -499,6 +520,28 @@ mod tests {
             let find = |port| all.find(("ns".into(), "a".into()), PortRef::Number(port), "TCP").is_ok();
             assert_eq!([80, 81, 80].map(find), [true, false, true]);
         });
+    }
+
+    #[test]
+    fn a_slice_need_not_name_the_port_of_its_service() {
+        for (name, ports, label, expect) in [
+            ("http", json!([]), "own", "[10.0.0.1:8080]"),
+            ("http", json!([{"name": "web", "port": 81}]), "own", "[10.0.0.1:8080]"),
+            ("", json!([{"name": "web", "port": 81}]), "own", "[10.0.0.1:81]"),
+            ("http", json!([{"name": "web", "port": 81}]), SOURCE_CLUSTER, "[]"),
+        ] {
+            let services =
+                [object("web", json!({"ports": [{"name": name, "port": 80, "targetPort": 8080}]}))];
+            let slices =
+                [read(json!({"metadata": {"namespace": "ns", "labels": {SERVICE_NAME: "web", label: "x"}},
+                "addressType": "IPv4", "ports": ports, "endpoints": [{"addresses": ["10.0.0.1"]}]}))];
+            let found = Backends::new(&services, &slices).find(
+                ("ns".into(), "web".into()),
+                PortRef::Number(80),
+                "TCP",
+            );
+            assert_eq!(format!("{:?}", found.unwrap().pods), expect, "{name} {label}");
+        }
     }
 
     #[test]
