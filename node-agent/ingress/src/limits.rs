@@ -171,6 +171,9 @@ pub const PASSWORD_BYTES_MAX: usize = 256;
 /// namespace could block all password checks for days.
 pub const BCRYPT_COST_MAX: u32 = 14;
 
+/// Maximum rounds of a `$5$` or `$6$` password hash, which take about as long as [`BCRYPT_COST_MAX`].
+pub const SHA_CRYPT_ROUNDS_MAX: u32 = 1_000_000;
+
 /// Timeout for external authentication, as in ingress-nginx.
 pub const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -4,7 +4,7 @@ use std::{collections::HashSet, sync::Arc};
 
 use aws_lc_rs::{
     constant_time::verify_slices_are_equal,
-    digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest},
+    digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA512, digest},
 };
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use fair_share::{Budget, Limits, Tenant};
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use routes::access::BasicAuthentication;
 use tokio::sync::Semaphore;
 
-use super::apr1;
+use super::crypt;
 use crate::limits;
 
 /// Checks passwords.
@@ -95,9 +95,20 @@ fn fits(hash: &str, password: &[u8]) -> bool {
     if let Some(expected) = hash.strip_prefix("{PLAIN}") {
         return verify_slices_are_equal(expected.as_bytes(), password).is_ok();
     }
+    let sha = |id: &str, salt: &str, rounds: u32, expected: &str| {
+        let algorithm = if id == "5" { &SHA256 } else { &SHA512 };
+        salt.len() <= 16
+            && rounds <= limits::SHA_CRYPT_ROUNDS_MAX
+            && is(expected, crypt::sha(algorithm, password, salt.as_bytes(), rounds))
+    };
     match hash.split('$').collect::<Vec<_>>()[..] {
+        ["", id @ ("5" | "6"), salt, expected] => sha(id, salt, 5000, expected),
+        ["", id @ ("5" | "6"), rounds, salt, expected] => {
+            let rounds = rounds.strip_prefix("rounds=").and_then(|rounds| rounds.parse::<u32>().ok());
+            rounds.is_some_and(|rounds| sha(id, salt, rounds, expected))
+        }
         ["", prefix @ ("apr1" | "1"), salt, expected] if salt.len() <= 8 => {
-            is(expected, apr1::hash(prefix, password, salt.as_bytes()))
+            is(expected, crypt::md5(prefix, password, salt.as_bytes()))
         }
         ["", "2a" | "2b" | "2y", cost, _] => {
             cost.parse().is_ok_and(|cost: u32| cost <= limits::BCRYPT_COST_MAX)
@@ -122,6 +133,11 @@ mod tests {
             ("$1$abc$iCQ2D3nhptRYi27fDYv2s1", "secret"),
             ("{SSHA}gVK8WC9YyFT1gMsQHTGCgT3sSv5zYWx0", "secret"),
             ("{PLAIN}secret", "secret"),
+            ("$5$abc$qsg6EHbUzHQzF1POlD7zUwBINSELQxypPaeDcZe6vH0", "secret"),
+            (
+                "$6$rounds=1000$abcdefghijklmnop$z6YVMp5NR.QaQ4WRxwQloOXIqy7MIbPAoNwvEnZxzteeBeR.SZymLcliJqzjUY69bh2cOyNfEECnhiiX96f7m0",
+                long,
+            ),
             (&bcrypt, "secret"),
         ] {
             assert!(fits(hash, password.as_bytes()) && !fits(hash, b"Secret") && !fits(hash, b""), "{hash}");

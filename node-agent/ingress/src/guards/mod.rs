@@ -1,8 +1,8 @@
 //! The stateful or slow checks of [`routes::access`]: rate limits, basic authentication and external
 //! authentication.
 
-mod apr1;
 mod basic;
+mod crypt;
 mod external;
 mod rate;
 
