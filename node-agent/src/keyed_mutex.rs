@@ -14,6 +14,15 @@ pub struct KeyedMutex<K, const HOLDERS: usize = 1>(parking_lot::Mutex<BTreeMap<K
 impl<K: Ord, const HOLDERS: usize> KeyedMutex<K, HOLDERS> {
     /// Acquires the lock for `key`.
     pub async fn lock(&self, key: K) -> OwnedSemaphorePermit {
+        self.acquire(key, 1).await
+    }
+
+    /// Acquires the lock for `key` as its only holder.
+    pub async fn lock_exclusive(&self, key: K) -> OwnedSemaphorePermit {
+        self.acquire(key, u32::try_from(HOLDERS).expect("the number of holders is small")).await
+    }
+
+    async fn acquire(&self, key: K, permits: u32) -> OwnedSemaphorePermit {
         let lock = {
             let mut locks = self.0.lock();
             locks.retain(|_, lock| lock.strong_count() > 0);
@@ -23,6 +32,6 @@ impl<K: Ord, const HOLDERS: usize> KeyedMutex<K, HOLDERS> {
                 lock
             })
         };
-        lock.acquire_owned().await.expect("the semaphore is never closed")
+        lock.acquire_many_owned(permits).await.expect("the semaphore is never closed")
     }
 }

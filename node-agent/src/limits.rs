@@ -199,6 +199,8 @@ pub const VOLUME_UPKEEP: Duration = Duration::from_secs(60);
 /// Maximum CSI volumes that are expanded or measured concurrently. A hung driver delays other drivers
 /// only if it has at least this many volumes.
 pub const VOLUMES_AT_ONCE_MAX: usize = 16;
+/// Maximum concurrent calls to unpublish one CSI volume. Covers all pods of a typical node.
+pub const UNPUBLISH_AT_ONCE_MAX: usize = 256;
 /// Scan interval of the plugin registration directory.
 pub const PLUGINS_CHECK: Duration = Duration::from_secs(1);
 /// Maximum plugins per node, far above any realistic number.

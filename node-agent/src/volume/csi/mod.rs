@@ -66,8 +66,8 @@ pub struct Drivers {
     pods: PathBuf,
     registered: watch::Sender<BTreeMap<String, Registered>>,
     objects: Informer<CSIDriver>,
-    /// Serializes CSI calls per volume.
-    turns: KeyedMutex<Key>,
+    /// Serializes CSI calls per volume. Only calls to unpublish it may overlap.
+    turns: KeyedMutex<Key, { limits::UNPUBLISH_AT_ONCE_MAX }>,
     /// Serializes writes to the Node and CSINode.
     writing: tokio::sync::Mutex<()>,
     /// The staging paths of the volumes staged by this process. They are staged again after a restart, because
@@ -156,7 +156,7 @@ impl Drivers {
 
     /// Acquires the volume's lock.
     async fn lock_volume(&self, volume: &Volume) -> OwnedSemaphorePermit {
-        self.turns.lock(key(volume)).await
+        self.turns.lock_exclusive(key(volume)).await
     }
 
     /// Reads the volume records of all pods, each with its pod UID.

@@ -55,14 +55,13 @@ pub async fn set_up(
     // teardown still unpublishes the volume.
     steps.save_record(object.as_deref(), steps.is_asked()?)?;
     let context = if steps.must_attach(object.as_deref()) {
-        // Only the wait for the attachment is cancelable. The driver calls that follow must not be
-        // interrupted.
         let waited = cancel.run_until_cancelled(attachment::wait(shared, volume)).await;
         waited.ok_or(Error::Cancelled)??
     } else {
         attachment::Context::new()
     };
-    let _turn = shared.csi.lock_volume(volume).await;
+    // The driver calls that follow must not be interrupted.
+    let _turn = cancel.run_until_cancelled(shared.csi.lock_volume(volume)).await.ok_or(Error::Cancelled)?;
     if !steps.is_asked()? {
         refuse_second_pod(shared, pod, volume).await?;
     }

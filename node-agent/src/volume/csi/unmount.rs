@@ -25,8 +25,9 @@ pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
 
 async fn unmount_volume(shared: &Shared, pod_uid: &str, record: &Record) -> Result<(), Error> {
     let (layout, volume) = (shared.csi.layout(), record.volume());
-    let _turn = shared.csi.lock_volume(&volume).await;
     let target = layout.target(pod_uid, &volume);
+    // A pod that has nothing to unpublish must not wait for the calls of other pods.
+    let _turn = if record.is_asked { Some(shared.csi.turns.lock(key(&volume)).await) } else { None };
     let device = shared.csi.published.lock().remove(&target).flatten();
     if let Some(device) = device {
         // The last close of a device waits for its writes.

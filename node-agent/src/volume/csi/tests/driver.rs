@@ -37,6 +37,8 @@ pub struct Memory {
     pub published: Mutex<BTreeMap<String, v1::NodePublishVolumeRequest>>,
     /// Errors to return from the next calls with these names.
     pub failures: Mutex<Vec<(&'static str, Status)>>,
+    /// Calls, formatted as in `calls`, that hang until their token is canceled.
+    pub hanging: Mutex<BTreeMap<&'static str, CancellationToken>>,
     /// The registration results received from the agent.
     pub registrations: Mutex<Vec<registration::RegistrationStatus>>,
 }
@@ -87,8 +89,17 @@ impl Driver {
 }
 
 impl Service {
-    fn note(&self, call: &'static str, volume: &str) -> Result<(), Status> {
-        self.memory.calls.lock().push(format!("{call} {volume}"));
+    async fn hang(&self, call: &str) {
+        let token = self.memory.hanging.lock().get(call).cloned();
+        if let Some(token) = token {
+            token.cancelled().await;
+        }
+    }
+
+    async fn note(&self, call: &'static str, volume: &str) -> Result<(), Status> {
+        let text = format!("{call} {volume}");
+        self.memory.calls.lock().push(text.clone());
+        self.hang(&text).await;
         let mut failures = self.memory.failures.lock();
         match failures.iter().position(|(of, _)| *of == call) {
             Some(at) => Err(failures.remove(at).1),
@@ -148,7 +159,7 @@ impl node_server::Node for Service {
         request: Request<v1::NodeStageVolumeRequest>,
     ) -> Result<Response<v1::NodeStageVolumeResponse>, Status> {
         let request = request.into_inner();
-        self.note("stage", &request.volume_id)?;
+        self.note("stage", &request.volume_id).await?;
         let is_dir = self.layout.local_path(Path::new(&request.staging_target_path)).is_dir();
         if is_dir { done(Ok(())) } else { Err(Status::invalid_argument("no staging path")) }
     }
@@ -157,7 +168,7 @@ impl node_server::Node for Service {
         &self,
         request: Request<v1::NodeUnstageVolumeRequest>,
     ) -> Result<Response<v1::NodeUnstageVolumeResponse>, Status> {
-        self.note("unstage", &request.into_inner().volume_id)?;
+        self.note("unstage", &request.into_inner().volume_id).await?;
         done(Ok(()))
     }
 
@@ -166,7 +177,7 @@ impl node_server::Node for Service {
         request: Request<v1::NodePublishVolumeRequest>,
     ) -> Result<Response<v1::NodePublishVolumeResponse>, Status> {
         let request = request.into_inner();
-        self.note("publish", &request.volume_id)?;
+        self.note("publish", &request.volume_id).await?;
         let shown = self.show(&request.volume_id, &request.target_path, request.volume_capability.as_ref());
         self.memory.published.lock().insert(request.volume_id.clone(), request);
         done(shown)
@@ -177,7 +188,7 @@ impl node_server::Node for Service {
         request: Request<v1::NodeUnpublishVolumeRequest>,
     ) -> Result<Response<v1::NodeUnpublishVolumeResponse>, Status> {
         let request = request.into_inner();
-        self.note("unpublish", &request.volume_id)?;
+        self.note("unpublish", &request.volume_id).await?;
         done(self.hide(&request.target_path))
     }
 
@@ -195,7 +206,7 @@ impl node_server::Node for Service {
         request: Request<v1::NodeExpandVolumeRequest>,
     ) -> Result<Response<v1::NodeExpandVolumeResponse>, Status> {
         let request = request.into_inner();
-        self.note("expand", &request.volume_id)?;
+        self.note("expand", &request.volume_id).await?;
         let capacity_bytes = request.capacity_range.map_or(0, |range| range.required_bytes);
         Ok(Response::new(v1::NodeExpandVolumeResponse { capacity_bytes }))
     }

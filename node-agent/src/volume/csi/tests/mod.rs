@@ -186,6 +186,11 @@ impl Node {
         std::mem::take(&mut *self.memory.calls.lock())
     }
 
+    /// Makes a driver call hang until the returned token is canceled.
+    fn hang(&self, call: &'static str) -> CancellationToken {
+        self.memory.hanging.lock().entry(call).or_default().clone()
+    }
+
     /// Waits until no volume is staged.
     async fn wait_unstaged(&self) {
         let layout = Layout::new(&self.root());

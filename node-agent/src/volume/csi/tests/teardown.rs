@@ -72,3 +72,26 @@ async fn a_volume_stays_in_use_after_its_pod_until_it_is_unstaged() {
     node.wait("the volume is free", async |node| node.in_use().await.is_empty().then_some(())).await;
     assert!(!layout.staging_record(&volume).exists());
 }
+
+#[tokio::test]
+async fn a_pod_does_not_wait_for_the_calls_of_other_pods() {
+    let Some(node) = Node::start(json!({"attachRequired": false})).await else { return };
+    let (staging, unpublishing) = (node.hang("stage disk"), node.hang("unpublish disk"));
+    node.create_volume("disk", json!({})).await;
+    node.create_user("one", "disk").await;
+    node.wait("staging", async |node| node.calls().pop()).await;
+    let (uid, layout) = (node.create_user("queued", "disk").await, Layout::new(&node.root()));
+    node.wait("a second pod waits", async |_| record::of_pod(&layout, &uid).unwrap().pop()).await;
+    node.remove_pod("queued").await;
+
+    staging.cancel();
+    node.create_user("two", "disk").await;
+    node.wait_running("one").await;
+    node.wait_running("two").await;
+    node.calls();
+    node.delete_pod("one").await;
+    node.delete_pod("two").await;
+    node.wait("two calls", async |node| (node.memory.calls.lock().len() == 2).then_some(())).await;
+    unpublishing.cancel();
+    node.wait_unstaged().await;
+}
