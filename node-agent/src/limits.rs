@@ -196,8 +196,7 @@ pub const OWNERSHIP_WARNING: Duration = Duration::from_secs(30);
 pub const OWNERSHIP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval for expanding CSI volumes and collecting their usage.
 pub const VOLUME_UPKEEP: Duration = Duration::from_secs(60);
-/// Maximum CSI volumes that are expanded or measured concurrently. A hung driver delays other drivers
-/// only if it has at least this many volumes.
+/// Maximum volumes of one CSI driver that are expanded or measured concurrently.
 pub const VOLUMES_AT_ONCE_MAX: usize = 16;
 /// Maximum concurrent calls to unpublish one CSI volume. Covers all pods of a typical node.
 pub const UNPUBLISH_AT_ONCE_MAX: usize = 256;

@@ -1,12 +1,16 @@
 //! Periodic maintenance of mounted CSI volumes: expansion, usage statistics, and republishing after an agent
 //! restart and for drivers whose contents change.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
-use client::{Informer, error::chain, volumes};
-use futures::{StreamExt, stream};
+use client::{Informer, error::chain, refs, volumes};
+use futures::{StreamExt, stream::FuturesUnordered};
 use k8s_openapi::api::core::v1::{self as core, PersistentVolume, Pod};
 use proto::csi as v1;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -19,6 +23,7 @@ use super::{
     volume::{Lifecycle, Volume},
 };
 use crate::{
+    keyed_mutex::KeyedMutex,
     limits,
     shared::Shared,
     spec,
@@ -45,26 +50,54 @@ pub type Usages = BTreeMap<String, Vec<Usage>>;
 
 /// Maintains all volumes periodically until shutdown.
 pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: CancellationToken) {
-    let work = async {
+    let measure = async {
         let mut collector = StatsCollector::default();
         loop {
             tokio::time::sleep(limits::VOLUME_UPKEEP).await;
-            let used = pods.list().into_iter().flat_map(|pod| of_pod(&shared, &pod));
-            let kept = stream::iter(used.collect::<Vec<_>>()).map(|used| maintain_volume(&shared, used));
-            let kept: Vec<_> = kept.buffer_unordered(limits::VOLUMES_AT_ONCE_MAX).collect().await;
-            let mut usages = Usages::new();
-            for (uid, usage) in kept.into_iter().flatten() {
-                usages.entry(uid).or_default().push(usage);
-            }
-            let mut all = pods.list();
+            let (mut all, mut usages) = (pods.list(), Usages::new());
             all.extend(shared.statics.read().values().cloned());
             collector.add(&shared.options, &all, &mut usages).await;
-            *shared.csi.usages.write() = Arc::new(usages);
+            *shared.csi.usages.write() = usages;
         }
     };
+    let maintain = Box::pin(maintain_volumes(&shared, &pods));
     let (refresh, release) =
         (Box::pin(registration::refresh_limits(&shared)), Box::pin(unstage::run(&shared)));
-    shutdown.run_until_cancelled(futures::future::join3(work, refresh, release)).await;
+    shutdown.run_until_cancelled(futures::future::join4(measure, maintain, refresh, release)).await;
+}
+
+/// Starts a round of maintenance periodically and when a driver registers. A round skips the volumes that are
+/// still busy, so a hung call delays no other volume. Never returns.
+async fn maintain_volumes(shared: &Arc<Shared>, pods: &Informer<Pod>) {
+    pods.wait_synced().await;
+    let mut registered = shared.csi.registered.subscribe();
+    let turns = &KeyedMutex::<String, { limits::VOLUMES_AT_ONCE_MAX }>::default();
+    let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+    loop {
+        let mut present = BTreeSet::new();
+        for used in pods.list().into_iter().flat_map(|pod| of_pod(shared, &pod)) {
+            let id = (spec::uid(&used.pod).to_owned(), used.volume.name.clone());
+            present.insert(id.clone());
+            if busy.insert(id.clone()) {
+                running.push(async move {
+                    let _turn = turns.lock(used.record.driver.clone()).await;
+                    (id, Box::pin(maintain_volume(shared, used)).await)
+                });
+            }
+        }
+        shared.csi.driver_usages.lock().retain(|id, _| present.contains(id));
+        let next = Instant::now() + limits::VOLUME_UPKEEP;
+        loop {
+            tokio::select! {
+                () = tokio::time::sleep_until(next) => break,
+                _ = registered.changed() => break,
+                Some((id, usage)) = running.next() => {
+                    busy.remove(&id);
+                    shared.csi.driver_usages.lock().insert(id, usage);
+                }
+            }
+        }
+    }
 }
 
 /// A CSI volume mounted by a pod.
@@ -88,7 +121,7 @@ fn of_pod(shared: &Shared, pod: &Arc<Pod>) -> Vec<MountedVolume> {
     records.into_iter().filter_map(of).collect()
 }
 
-async fn maintain_volume(shared: &Arc<Shared>, used: MountedVolume) -> Option<(String, Usage)> {
+async fn maintain_volume(shared: &Arc<Shared>, used: MountedVolume) -> Option<Usage> {
     let (uid, name) = (spec::uid(&used.pod).to_owned(), &used.record.name);
     let driver = shared.csi.find(&used.record.driver).ok()?;
     let capabilities = driver.capabilities().await.ok()?;
@@ -104,7 +137,8 @@ async fn maintain_volume(shared: &Arc<Shared>, used: MountedVolume) -> Option<(S
     }
     let object = shared.csi.object(&used.record.driver).await.ok()?;
     let is_published = shared.csi.published.lock().contains_key(&shared.csi.layout().target(&uid, &volume));
-    if !is_published || object.is_some_and(|object| object.spec.requires_republish == Some(true)) {
+    let is_repair_due = !is_published && !refs::is_terminating(&*used.pod);
+    if is_repair_due || object.is_some_and(|object| object.spec.requires_republish == Some(true)) {
         used.publish_again(shared, &driver).await;
     }
     drop(turn);
@@ -119,7 +153,7 @@ async fn maintain_volume(shared: &Arc<Shared>, used: MountedVolume) -> Option<(S
     };
     match driver.stats(request).await {
         Ok(reported) if reported.is_empty() => None,
-        Ok(reported) => Some((uid, used.usage(&reported))),
+        Ok(reported) => Some(used.usage(&reported)),
         Err(error) => {
             debug!(volume = name, %error, "cannot get volume statistics from the CSI driver");
             None

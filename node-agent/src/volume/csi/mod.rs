@@ -85,8 +85,10 @@ pub struct Drivers {
     expansions: Mutex<BTreeMap<Key, expansion::State>>,
     /// Notified when a pod has released a volume.
     released: Notify,
-    /// The latest volume usage statistics.
-    usages: RwLock<Arc<Usages>>,
+    /// The latest usage of the volumes that the agent measures itself.
+    usages: RwLock<Usages>,
+    /// The latest usage that drivers have reported, by pod UID and volume name.
+    driver_usages: Mutex<BTreeMap<(String, String), Option<maintenance::Usage>>>,
     /// The volumes listed in the Node's `volumesInUse`.
     reported: watch::Sender<Vec<String>>,
     /// Notified when `volumesInUse` needs an update.
@@ -117,6 +119,7 @@ impl Drivers {
             expansions: Mutex::default(),
             released: Notify::new(),
             usages: RwLock::default(),
+            driver_usages: Mutex::default(),
             reported: watch::Sender::new(Vec::new()),
             changed: Notify::new(),
         }
@@ -129,7 +132,11 @@ impl Drivers {
 
     /// Returns the latest volume usage statistics.
     pub fn usages(&self) -> Arc<Usages> {
-        Arc::clone(&self.usages.read())
+        let mut all = self.usages.read().clone();
+        for ((uid, _), usage) in self.driver_usages.lock().iter() {
+            all.entry(uid.clone()).or_default().extend(usage.clone());
+        }
+        Arc::new(all)
     }
 
     /// Returns a registered driver.

@@ -39,6 +39,8 @@ pub struct Memory {
     pub failures: Mutex<Vec<(&'static str, Status)>>,
     /// Calls, formatted as in `calls`, that hang until their token is canceled.
     pub hanging: Mutex<BTreeMap<&'static str, CancellationToken>>,
+    /// Notified when a volume is measured, which is the last step of its maintenance.
+    pub measured: tokio::sync::Notify,
     /// The registration results received from the agent.
     pub registrations: Mutex<Vec<registration::RegistrationStatus>>,
 }
@@ -194,8 +196,11 @@ impl node_server::Node for Service {
 
     async fn node_get_volume_stats(
         &self,
-        _request: Request<v1::NodeGetVolumeStatsRequest>,
+        request: Request<v1::NodeGetVolumeStatsRequest>,
     ) -> Result<Response<v1::NodeGetVolumeStatsResponse>, Status> {
+        let call = format!("stats {}", request.into_inner().volume_id);
+        self.hang(&call).await;
+        self.memory.measured.notify_waiters();
         let unit = v1::volume_usage::Unit::Bytes as i32;
         let usage = vec![v1::VolumeUsage { available: 60, total: 100, used: 40, unit }];
         Ok(Response::new(v1::NodeGetVolumeStatsResponse { usage, volume_condition: None }))

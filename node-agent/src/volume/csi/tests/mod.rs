@@ -3,6 +3,7 @@
 
 mod driver;
 mod limit;
+mod maintenance;
 mod restart;
 mod teardown;
 
@@ -191,6 +192,21 @@ impl Node {
         self.memory.hanging.lock().entry(call).or_default().clone()
     }
 
+    /// Skips ahead to the next round of maintenance, and waits until it has completed a volume.
+    async fn maintain(&self) {
+        // The first attempt skips a volume whose previous round is just ending.
+        for _ in 0..2 {
+            let measured = self.memory.measured.notified();
+            tokio::time::pause();
+            tokio::time::advance(crate::limits::VOLUME_UPKEEP).await;
+            tokio::time::resume();
+            if tokio::time::timeout(Duration::from_secs(10), measured).await.is_ok() {
+                return;
+            }
+        }
+        panic!("no volume was maintained");
+    }
+
     /// Waits until no volume is staged.
     async fn wait_unstaged(&self) {
         let layout = Layout::new(&self.root());
@@ -246,8 +262,9 @@ async fn pods_share_a_volume_and_the_last_one_releases_it() {
 
     // A restarted agent must tear down the volumes using only their metadata records on disk.
     node.stop_agent().await;
+    node.delete_pod("two").await;
     node.start_agent();
-    node.remove_pod("two").await;
+    node.wait_gone("two").await;
     node.wait_unstaged().await;
     assert_eq!(node.calls(), ["unpublish disk", "unstage disk"]);
     assert!(Linux.mounts_below(&node.root()).unwrap().is_empty());

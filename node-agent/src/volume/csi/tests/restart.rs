@@ -4,7 +4,6 @@ use k8s_openapi::api::{core::v1::Node as ApiNode, storage::v1::CSINode};
 use serde_json::json;
 
 use super::Node;
-use crate::limits;
 
 #[tokio::test]
 async fn volumes_are_staged_and_published_again() {
@@ -14,12 +13,7 @@ async fn volumes_are_staged_and_published_again() {
     node.wait_running("web").await;
     node.stop_agent().await;
     node.calls();
-    node.memory.registrations.lock().clear();
     node.start_agent();
-    node.wait("the driver registers", async |node| node.memory.registrations.lock().pop()).await;
-    tokio::time::pause();
-    tokio::time::advance(limits::VOLUME_UPKEEP).await;
-    tokio::time::resume();
     node.wait("two calls", async |node| (node.memory.calls.lock().len() >= 2).then_some(())).await;
     assert_eq!(node.calls(), ["stage disk", "publish disk"]);
 }
