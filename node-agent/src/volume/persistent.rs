@@ -264,6 +264,12 @@ async fn of_csi(
     Ok(shared.measurements.storage_operation("volume_mount", "kubernetes.io/csi", given).await?)
 }
 
+/// Removes a pod's symlinks to `target`, so that the volume no longer counts as set up.
+pub(super) fn unlink(pod_dir: &Path, target: &Path) -> io::Result<()> {
+    let all = super::entries(&pod_dir.join(format!("volumes/kubernetes.io~{PLUGIN}")))?;
+    all.into_iter().filter(|at| fs::read_link(at).is_ok_and(|to| to == target)).try_for_each(fs::remove_file)
+}
+
 fn is_settled(kernel: &dyn Kernel, at: &Path) -> bool {
     at.is_symlink() || kernel.is_mount_point(at).unwrap_or(false)
 }

@@ -127,16 +127,16 @@ async fn maintain_volume(shared: &Arc<Shared>, used: MountedVolume) -> Option<Us
     let capabilities = driver.capabilities().await.ok()?;
     let volume = used.record.volume();
     let turn = shared.csi.lock_volume(&volume).await;
-    // The pod may have been torn down in the meantime, and its volume must not be republished.
-    let present = record::of_pod(shared.csi.layout(), &uid).ok()?;
-    if !present.contains(&used.record) {
+    let target = shared.csi.layout().target(&uid, &volume);
+    // The teardown of the pod may have begun in the meantime, and its volume must not be republished.
+    if crate::volume::root(&shared.options.pod_dir(&uid), &used.volume) != target {
         return None;
     }
     if capabilities.expand && volume.lifecycle == Lifecycle::Persistent {
         used.grow(shared, &driver).await;
     }
     let object = shared.csi.object(&used.record.driver).await.ok()?;
-    let is_published = shared.csi.published.lock().contains_key(&shared.csi.layout().target(&uid, &volume));
+    let is_published = shared.csi.published.lock().contains_key(&target);
     let is_repair_due = !is_published && !refs::is_terminating(&*used.pod);
     if is_repair_due || object.is_some_and(|object| object.spec.requires_republish == Some(true)) {
         used.publish_again(shared, &driver).await;
@@ -145,10 +145,9 @@ async fn maintain_volume(shared: &Arc<Shared>, used: MountedVolume) -> Option<Us
     if !capabilities.stats {
         return None;
     }
-    let layout = shared.csi.layout();
     let request = v1::NodeGetVolumeStatsRequest {
         volume_id: volume.handle.clone(),
-        volume_path: layout.kubelet_path(&layout.target(&uid, &volume)),
+        volume_path: shared.csi.layout().kubelet_path(&target),
         staging_target_path: String::new(),
     };
     match driver.stats(request).await {

@@ -9,7 +9,10 @@ use super::{
     record::{self, Record},
     volume::{Lifecycle, Mode},
 };
-use crate::{shared::Shared, volume::ignore_missing};
+use crate::{
+    shared::Shared,
+    volume::{ignore_missing, persistent},
+};
 
 /// Tears down all CSI volumes of a pod, whose containers must have stopped and whose `subPath` mounts must be
 /// gone.
@@ -26,6 +29,8 @@ pub async fn all(shared: &Arc<Shared>, pod_uid: &str) -> Result<(), Error> {
 async fn unmount_volume(shared: &Shared, pod_uid: &str, record: &Record) -> Result<(), Error> {
     let (layout, volume) = (shared.csi.layout(), record.volume());
     let target = layout.target(pod_uid, &volume);
+    // This ends the volume's maintenance, which would otherwise undo a slow or failed call.
+    persistent::unlink(&shared.options.pod_dir(pod_uid), &target)?;
     // A pod that has nothing to unpublish must not wait for the calls of other pods.
     let _turn = if record.is_asked { Some(shared.csi.turns.lock(key(&volume)).await) } else { None };
     let device = shared.csi.published.lock().remove(&target).flatten();

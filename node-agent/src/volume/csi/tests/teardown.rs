@@ -95,3 +95,25 @@ async fn a_pod_does_not_wait_for_the_calls_of_other_pods() {
     unpublishing.cancel();
     node.wait_unstaged().await;
 }
+
+#[tokio::test]
+async fn a_volume_is_not_republished_while_unpublishing_fails() {
+    let Some(node) = Node::start(json!({"attachRequired": false, "requiresRepublish": true})).await else {
+        return;
+    };
+    for name in ["leaving", "staying"] {
+        node.create_volume(name, json!({})).await;
+        node.create_user(name, name).await;
+        node.wait_running(name).await;
+    }
+    *node.memory.failures.lock() = vec![("unpublish", Status::aborted("")); 100];
+    node.delete_pod("leaving").await;
+    node.wait("a failure", async |node| node.calls().contains(&"unpublish leaving".into()).then_some(()))
+        .await;
+    node.maintain().await;
+    node.maintain().await;
+    let mut calls = node.calls();
+    calls.retain(|call| call.starts_with("publish"));
+    calls.dedup();
+    assert_eq!(calls, ["publish staying"]);
+}
