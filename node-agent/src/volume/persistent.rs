@@ -126,11 +126,13 @@ pub async fn resolve_claims(
     let places: Vec<(String, PathBuf)> =
         claims.iter().map(|volume| (volume.name.clone(), super::path(pod_dir, volume))).collect();
     let (kernel, ours) = (Arc::clone(&shared.kernel), shared.options.volumes_dir());
+    let plain = shared.csi.targets_without_mounts();
     // Use a blocking thread, because even checking a mount point hangs if its file server is unreachable.
     let find_settled = move || {
-        let settled = places
-            .into_iter()
-            .filter(|(_, at)| !unlink_if_stale(&*kernel, at, &ours) && is_settled(&*kernel, at));
+        let settled = places.into_iter().filter(|(_, at)| {
+            fs::read_link(at).is_ok_and(|to| plain.contains(&to))
+                || !unlink_if_stale(&*kernel, at, &ours) && is_settled(&*kernel, at)
+        });
         let settled = settled.inspect(|(_, at)| kubelet_layout::mount(&*kernel, at));
         settled.map(|(name, _)| name).collect::<BTreeSet<_>>()
     };
@@ -286,7 +288,7 @@ fn unlink_if_stale(kernel: &dyn Kernel, at: &Path, ours: &Path) -> bool {
         matches!(to.try_exists(), Ok(false))
             || to.starts_with(ours) && (!to.exists() || kubelet_layout::has_vanished(kernel, at))
             // CSI mounts do not survive a reboot, and a new mount is not proof that publishing succeeded.
-            || csi::layout::is_csi_path(&to) && !kernel.is_mount_point(&to).unwrap_or(false)
+            || csi::layout::is_csi_path(&to) && matches!(kernel.is_mount_point(&to), Ok(false))
     });
     if is_stale {
         // On failure, the pod's next mount attempt retries the removal.

@@ -77,9 +77,8 @@ pub struct Drivers {
     /// these does a final error prove that the driver has nothing to undo.
     unconfirmed: Mutex<HashSet<PathBuf>>,
     /// The target paths that this process has published. The others are published again, which lets a driver
-    /// repair its mounts. A block device is held open, so that if it disappears, the kernel cannot give its
-    /// number, which containers can still access, to another device.
-    published: Mutex<BTreeMap<PathBuf, Option<std::fs::File>>>,
+    /// repair its mounts.
+    published: Mutex<BTreeMap<PathBuf, Published>>,
     /// The tokens that drivers have requested, by target path.
     tokens: Mutex<BTreeMap<PathBuf, super::token::Tokens>>,
     expansions: Mutex<BTreeMap<Key, expansion::State>>,
@@ -93,6 +92,14 @@ pub struct Drivers {
     reported: watch::Sender<Vec<String>>,
     /// Notified when `volumesInUse` needs an update.
     changed: Notify,
+}
+
+struct Published {
+    /// A block device is held open, so that if it disappears, the kernel cannot give its number, which
+    /// containers can still access, to another device.
+    device: Option<std::fs::File>,
+    /// Whether the driver mounted the target. It may also create a directory, a symlink or a device node.
+    is_mount: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -137,6 +144,12 @@ impl Drivers {
             all.entry(uid.clone()).or_default().extend(usage.clone());
         }
         Arc::new(all)
+    }
+
+    /// Returns the target paths that drivers have published without mounting them.
+    pub(super) fn targets_without_mounts(&self) -> BTreeSet<PathBuf> {
+        let published = self.published.lock();
+        published.iter().filter(|(_, one)| !one.is_mount).map(|(target, _)| target.clone()).collect()
     }
 
     /// Returns a registered driver.

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     fs, io,
     os::unix::fs::{DirBuilderExt, FileTypeExt, symlink},
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
 };
 
@@ -21,7 +21,7 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Error, attachment,
+    Error, Published, attachment,
     driver::{self, Capabilities, Driver},
     record::{self, Record},
     unmount, unstage,
@@ -235,8 +235,14 @@ impl Steps<'_> {
             self.save_record(object, false)?;
         }
         outcome?;
-        let device = if self.volume.mode == Mode::Block { open_device(target.clone()).await } else { None };
-        self.shared.csi.published.lock().insert(target.clone(), device);
+        let (kernel, path) = (Arc::clone(&self.shared.kernel), target.clone());
+        let is_block = self.volume.mode == Mode::Block;
+        let inspect = move || Published {
+            device: if is_block { open_device(&path) } else { None },
+            is_mount: kernel.is_mount_point(&path).unwrap_or(true),
+        };
+        let published = tokio::task::spawn_blocking(inspect).await?;
+        self.shared.csi.published.lock().insert(target.clone(), published);
         Ok(match self.volume.mode {
             Mode::Block => Source::Device(target),
             Mode::Filesystem if self.volume.is_owned_by_group(object, capabilities) => {
@@ -333,12 +339,9 @@ impl Steps<'_> {
 }
 
 /// Opens a published block device, if possible. The pod works without this.
-async fn open_device(path: PathBuf) -> Option<fs::File> {
-    let open = move || {
-        let is_device = fs::metadata(&path).ok()?.file_type().is_block_device();
-        is_device.then(|| fs::File::open(&path).ok()).flatten()
-    };
-    tokio::task::spawn_blocking(open).await.ok()?
+fn open_device(path: &Path) -> Option<fs::File> {
+    let is_device = fs::metadata(path).ok()?.file_type().is_block_device();
+    is_device.then(|| fs::File::open(path).ok()).flatten()
 }
 
 /// Creates a directory that only drivers and the agent can access. Volumes have their own permissions.

@@ -33,7 +33,7 @@ async fn unmount_volume(shared: &Shared, pod_uid: &str, record: &Record) -> Resu
     persistent::unlink(&shared.options.pod_dir(pod_uid), &target)?;
     // A pod that has nothing to unpublish must not wait for the calls of other pods.
     let _turn = if record.is_asked { Some(shared.csi.turns.lock(key(&volume)).await) } else { None };
-    let device = shared.csi.published.lock().remove(&target).flatten();
+    let device = shared.csi.published.lock().remove(&target).and_then(|published| published.device);
     if let Some(device) = device {
         // The last close of a device waits for its writes.
         tokio::task::spawn_blocking(move || drop(device)).await?;

@@ -109,7 +109,7 @@ impl Service {
         }
     }
 
-    /// Bind-mounts a volume at a path, unless it is already mounted.
+    /// Bind-mounts a volume at a path, unless it is already mounted. The volume `plain` is only a directory.
     fn show(
         &self,
         volume: &str,
@@ -119,6 +119,9 @@ impl Service {
         let at = self.layout.local_path(Path::new(kubelet_path));
         if Linux.is_mount_point(&at)? {
             return Ok(());
+        }
+        if volume == "plain" {
+            return fs::create_dir_all(&at);
         }
         let of = self.data.join(volume);
         let is_block = matches!(capability.and_then(|c| c.access_type.as_ref()), Some(AccessType::Block(_)));

@@ -1,6 +1,6 @@
 //! Tests for volumes that are in use.
 
-use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use serde_json::json;
 
 use super::Node;
@@ -55,4 +55,25 @@ async fn a_hung_volume_does_not_delay_the_others() {
     }
     node.maintain().await;
     node.maintain().await;
+}
+
+#[tokio::test]
+async fn a_refresh_does_not_set_up_a_volume_without_a_mount_again() {
+    let Some(node) = Node::start(json!({"attachRequired": false})).await else { return };
+    node.create_volume("plain", json!({})).await;
+    let labels = json!({"items": [{"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}}]});
+    let spec = json!({"nodeName": "n1",
+        "containers": [{"name": "web", "image": "web:1", "volumeMounts": [
+            {"name": "v", "mountPath": "/plain"}, {"name": "facts", "mountPath": "/data"}]}],
+        "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "plain"}},
+            {"name": "facts", "downwardAPI": labels}]});
+    node.create::<Pod>(json!({"metadata": {"name": "web", "namespace": "default"}, "spec": spec})).await;
+    node.wait_running("web").await;
+    let patch = json!({"metadata": {"labels": {"fresh": "yes"}}});
+    node.client.namespaced::<Pod>("default").merge("web", &patch).await.unwrap();
+    node.wait("a refresh", async |node| {
+        std::fs::read_to_string(node.mounted("web").join("labels")).ok()?.find("fresh")
+    })
+    .await;
+    assert_eq!(node.calls(), ["stage plain", "publish plain"]);
 }
