@@ -45,6 +45,10 @@ pub async fn wait(shared: &Shared, volume: &Volume) -> Result<Context, Error> {
         drop(reported.wait_for(|volumes| volumes.contains(&name)).await);
         let mut backoff = retry::RECONNECT.backoff();
         loop {
+            // A driver's CSIDriver may be created or replaced after its first pod.
+            if !attachments::requires_attach(shared.csi.objects.by_name(&volume.driver).as_deref()) {
+                return Context::new();
+            }
             match check_attached(shared, volume).await {
                 Ok(context) => return context,
                 Err(why) => last = why,

@@ -65,6 +65,8 @@ pub async fn set_up(
     if !steps.is_asked()? {
         refuse_second_pod(shared, pod, volume).await?;
     }
+    // The CSIDriver may have changed during the waits.
+    let object = shared.csi.object(&volume.driver).await?;
     let source = Box::pin(steps.run(&driver, object.as_deref(), context)).await?;
     if let Source::Device(target) = &source {
         steps.link_device(target)?;

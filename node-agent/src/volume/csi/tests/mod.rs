@@ -446,3 +446,14 @@ async fn a_volume_is_staged_again_after_an_unstage_call_times_out() {
     node.wait_running("two").await;
     assert!(node.calls().contains(&"stage disk".into()));
 }
+
+#[tokio::test]
+async fn a_pod_stops_waiting_for_an_attachment_that_is_no_longer_required() {
+    let Some(node) = Node::start(json!({"attachRequired": true})).await else { return };
+    node.create_volume("disk", json!({})).await;
+    node.create_user("web", "disk").await;
+    node.wait("the volume is in use", async |node| node.in_use().await.pop()).await;
+    node.client.all::<CSIDriver>().merge(NAME, &json!({"spec": {"attachRequired": false}})).await.unwrap();
+    node.wait_running("web").await;
+    node.wait("the volume is free", async |node| node.in_use().await.is_empty().then_some(())).await;
+}
