@@ -61,15 +61,19 @@ async fn put_driver(
         }),
     };
     // A CSINode entry's node ID and topology keys are immutable, so remove a conflicting entry first.
-    let stays = |each: &&CSINodeDriver| {
-        each.name != driver || each.node_id == row.node_id && each.topology_keys == row.topology_keys
-    };
+    let stays = |each: &&CSINodeDriver| !conflicts(each, &row);
     put(shared, node, |present| present.iter().filter(stays).cloned().collect()).await?;
     let drivers = |present: &[CSINodeDriver]| {
         let others = present.iter().filter(|each| each.name != driver).cloned();
         others.chain([row.clone()]).collect()
     };
     put(shared, node, drivers).await
+}
+
+/// Whether two entries for the same driver differ in an immutable field.
+fn conflicts(one: &CSINodeDriver, other: &CSINodeDriver) -> bool {
+    let keys = one.topology_keys.iter().flatten();
+    one.name == other.name && (one.node_id != other.node_id || keys.ne(other.topology_keys.iter().flatten()))
 }
 
 /// Removes a deregistered driver from the Node and CSINode.
@@ -169,6 +173,13 @@ fn node_patch(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn absent_and_empty_topology_keys_do_not_conflict() {
+        let row = |topology_keys| CSINodeDriver { topology_keys, ..CSINodeDriver::default() };
+        assert!(!conflicts(&row(None), &row(Some(Vec::new()))));
+        assert!(conflicts(&row(None), &row(Some(vec!["zone".into()]))));
+    }
 
     #[test]
     fn the_node_patch_has_driver_ids_and_topology() {
