@@ -129,16 +129,7 @@ impl Registry {
         self.follow_node();
         let plan = plan(&self.known, &present, Instant::now());
         for socket in plan.forget {
-            self.known.remove(&socket);
-            let shared = Arc::clone(&self.shared);
-            self.tasks.spawn(async move {
-                // Deregister the socket as both a CSI and a DRA driver; each call ignores sockets that it
-                // does not know. Device plugins need no call, because they are removed when their
-                // `ListAndWatch` stream ends.
-                csi::registration::deregister(&shared, &socket).await;
-                dra::registration::deregister(&shared.dra, &socket);
-                Ok(())
-            });
+            self.forget(socket);
         }
         for socket in plan.register {
             let identity = present[&socket];
@@ -154,6 +145,20 @@ impl Registry {
             let task = self.tasks.spawn(async move { register(&shared, &path).await });
             self.subjects.insert(task.id(), (socket, identity));
         }
+    }
+
+    /// Deregisters the plugin of a removed socket.
+    fn forget(&mut self, socket: PathBuf) {
+        self.known.remove(&socket);
+        let shared = Arc::clone(&self.shared);
+        self.tasks.spawn(async move {
+            // Deregister the socket as both a CSI and a DRA driver; each call ignores sockets that it
+            // does not know. Device plugins need no call, because they are removed when their
+            // `ListAndWatch` stream ends.
+            csi::registration::deregister(&shared, &socket).await;
+            dra::registration::deregister(&shared.dra, &socket);
+            Ok(())
+        });
     }
 
     /// Marks all plugins for registration if the Node was recreated, because the CSINode and the topology labels
@@ -178,6 +183,10 @@ impl Registry {
         let Some((socket, identity)) = self.subjects.remove(&id) else { return };
         if let Err(error) = &outcome {
             warn!(socket = %socket.display(), error = chain(error), "cannot register node plugin");
+        }
+        if !self.known.contains_key(&socket) {
+            // The socket was removed during the registration, when there was nothing to deregister yet.
+            return self.forget(socket);
         }
         // Ignore the result if the socket was replaced while the registration was in progress.
         let Some(plugin) = self.known.get_mut(&socket).filter(|plugin| plugin.identity == identity) else {

@@ -41,6 +41,8 @@ pub struct Memory {
     pub hanging: Mutex<BTreeMap<&'static str, CancellationToken>>,
     /// Notified when a volume is measured, which is the last step of its maintenance.
     pub measured: tokio::sync::Notify,
+    /// Notified when the node's information is requested.
+    pub queried: tokio::sync::Notify,
     /// The registration results received from the agent.
     pub registrations: Mutex<Vec<registration::RegistrationStatus>>,
 }
@@ -234,6 +236,8 @@ impl node_server::Node for Service {
         &self,
         _request: Request<v1::NodeGetInfoRequest>,
     ) -> Result<Response<v1::NodeGetInfoResponse>, Status> {
+        self.memory.queried.notify_waiters();
+        self.hang("info").await;
         let segments = [("topology.example.com/node".to_owned(), "n1".to_owned())].into();
         Ok(Response::new(v1::NodeGetInfoResponse {
             node_id: "the-node".into(),
