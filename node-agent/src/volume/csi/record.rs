@@ -42,8 +42,13 @@ pub struct Record {
     #[serde(rename = "attachmentID", default, skip_serializing_if = "String::is_empty")]
     pub attachment: String,
     /// Whether the driver may have been called to publish this volume. If not, there is nothing to unpublish.
-    #[serde(default)]
+    #[serde(default = "is_asked_by_kubelet")]
     pub is_asked: bool,
+}
+
+/// A kubelet's record lacks the field, and exists only if the driver was called.
+fn is_asked_by_kubelet() -> bool {
+    true
 }
 
 impl Record {
@@ -154,6 +159,13 @@ pub fn all(layout: &Layout, pods: &Path) -> io::Result<Vec<(String, Record)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_volume_that_a_kubelet_published_is_unpublished() {
+        let text =
+            r#"{"specVolID":"v","volumeHandle":"h","driverName":"d","volumeLifecycleMode":"Persistent"}"#;
+        assert!(api::json::from_str::<Record>(text).unwrap().is_asked);
+    }
 
     #[test]
     fn records_survive_a_restart() {
