@@ -39,6 +39,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use k8s_openapi::api::core::v1::Pod;
 use listener::{Connection, Limits, Listener, Socket};
+use rustls_pki_types::UnixTime;
 use tasks::TaskSet;
 use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 use tokio_util::sync::CancellationToken;
@@ -127,12 +128,13 @@ async fn serve(client: Connection<Box<dyn Stream>>, identity: Arc<Identity>, rou
             return;
         }
     };
-    let caller = tls::caller(&stream);
+    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    let authenticate = move || identity.caller(&chain, UnixTime::now());
     // Disable keep-alive for clients without an authorized certificate, so they cannot hold a connection
     // slot.
-    let stays = caller.as_ref().is_some_and(tls::Caller::is_allowed);
+    let stays = authenticate().as_ref().is_some_and(tls::Caller::is_allowed);
     let service = service_fn(move |request| {
-        let (routes, caller) = (Arc::clone(&routes), caller.clone());
+        let (routes, caller) = (Arc::clone(&routes), authenticate());
         async move { Ok::<_, std::convert::Infallible>(routes.handle(caller.as_ref(), request).await) }
     });
     // Setting a timer enables hyper's header read timeout.

@@ -7,9 +7,9 @@ use client::Informer;
 use http_client::tls::{ClientVerifier, Roots, resolver};
 use k8s_openapi::api::core::v1::ConfigMap;
 use parking_lot::Mutex;
-use rustls::ServerConfig;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
-use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use rustls::{ServerConfig, server::danger::ClientCertVerifier};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject};
+use tokio_rustls::TlsAcceptor;
 use tracing::{info, warn};
 
 use crate::{Error, limits, options::ServerTls};
@@ -22,7 +22,14 @@ const API_SERVER: &str = "kube-apiserver-kubelet-client";
 /// The server's TLS configuration, reloaded when its files change.
 pub struct Identity {
     files: ServerTls,
-    current: Mutex<(Stamp, TlsAcceptor)>,
+    current: Mutex<(Stamp, Loaded)>,
+}
+
+/// The contents of the files.
+#[derive(Clone)]
+struct Loaded {
+    acceptor: TlsAcceptor,
+    verifier: Arc<ClientVerifier>,
 }
 
 type Stamp = [Option<SystemTime>; 3];
@@ -30,21 +37,33 @@ type Stamp = [Option<SystemTime>; 3];
 impl Identity {
     /// Loads the certificate, key and client CA.
     pub fn load(files: &ServerTls) -> Result<Self, Error> {
-        let current = Mutex::new((stamp(files), acceptor(files)?));
+        let current = Mutex::new((stamp(files), load(files)?));
         Ok(Self { files: files.clone(), current })
     }
 
-    /// Returns the acceptor for the next handshake. Reloads changed files, unless they are invalid or
-    /// inconsistent.
+    /// Returns the acceptor for the next handshake.
     pub fn acceptor(&self) -> TlsAcceptor {
+        self.current().acceptor
+    }
+
+    /// Authenticates the chain that a client presented in its handshake. Returns `None` if it is empty,
+    /// ambiguous, or not valid at `now`: a connection or a resumed session can outlive a certificate.
+    pub fn caller(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Option<Caller> {
+        let (leaf, intermediates) = chain.split_first()?;
+        self.current().verifier.verify_client_cert(leaf, intermediates, now).ok()?;
+        Certificate::read(leaf).ok().filter(|read| !read.subject.common_name.is_empty()).map(Caller)
+    }
+
+    /// Reloads changed files, unless they are invalid or inconsistent.
+    fn current(&self) -> Loaded {
         let mut current = self.current.lock();
         let now = stamp(&self.files);
         if now != current.0 {
             current.0 = now;
-            match acceptor(&self.files) {
-                Ok(acceptor) => {
+            match load(&self.files) {
+                Ok(loaded) => {
                     info!("reloaded the serving certificates");
-                    current.1 = acceptor;
+                    current.1 = loaded;
                 }
                 Err(e) => warn!(error = %e, "cannot load the new certificates; keeping the old ones"),
             }
@@ -58,7 +77,7 @@ fn stamp(files: &ServerTls) -> Stamp {
     [modified(&files.certificate), modified(&files.key), modified(&files.client_ca)]
 }
 
-fn acceptor(files: &ServerTls) -> Result<TlsAcceptor, Error> {
+fn load(files: &ServerTls) -> Result<Loaded, Error> {
     let fault =
         |path: &Path, e: &dyn std::fmt::Display| Error::Certificates(format!("{}: {e}", path.display()));
     let certificates = |path: &Path| -> Result<Vec<CertificateDer<'static>>, Error> {
@@ -74,15 +93,16 @@ fn acceptor(files: &ServerTls) -> Result<TlsAcceptor, Error> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     // Let clients without a certificate complete the handshake, so that they get an HTTP response.
     let verifier = ClientVerifier::new(Arc::new(roots)).map_err(|e| fault(&files.client_ca, &e))?.optional();
+    let verifier = Arc::new(verifier);
     let own = resolver(certificates(&files.certificate)?, key).map_err(|e| fault(&files.certificate, &e))?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|e| fault(&files.certificate, &e))?
-        .with_client_cert_verifier(Arc::new(verifier))
+        .with_client_cert_verifier(Arc::<ClientVerifier>::clone(&verifier))
         .with_cert_resolver(own);
     // Upgrades (exec, attach, port-forward) exist in HTTP/1.1 only.
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(TlsAcceptor::from(Arc::new(config)))
+    Ok(Loaded { acceptor: TlsAcceptor::from(Arc::new(config)), verifier })
 }
 
 /// A client authenticated by its certificate.
@@ -119,8 +139,32 @@ impl Caller {
     }
 }
 
-/// Returns the client identified by the verified certificate, or `None` if there is none or its subject is
-/// ambiguous.
-pub fn caller<S>(stream: &TlsStream<S>) -> Option<Caller> {
-    Certificate::read(stream.get_ref().1.peer_certificates()?.first()?).ok().map(Caller)
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, date_time_ymd};
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_authenticates_only_until_it_expires() {
+        let (dir, ca_key) = (tempfile::tempdir().unwrap(), key_pair::generate().unwrap());
+        let [certificate, key, client_ca] = ["crt", "key", "ca"].map(|name| dir.path().join(name));
+        let mut ca = CertificateParams::default();
+        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        fs::write(&client_ca, ca.self_signed(&ca_key).unwrap().pem()).unwrap();
+        let (mut leaf, leaf_key) = (CertificateParams::default(), key_pair::generate().unwrap());
+        leaf.distinguished_name.push(DnType::CommonName, "admin");
+        leaf.not_after = date_time_ymd(2000, 1, 1);
+        let leaf = leaf.signed_by(&leaf_key, &Issuer::new(ca, ca_key)).unwrap();
+        fs::write(&certificate, leaf.pem()).unwrap();
+        fs::write(&key, leaf_key.serialize_pem()).unwrap();
+        let identity = Identity::load(&ServerTls { certificate, key, client_ca }).unwrap();
+        let is_authenticated = [900_000_000, 1_000_000_000].map(|now_s| {
+            let now = UnixTime::since_unix_epoch(Duration::from_secs(now_s));
+            identity.caller(std::slice::from_ref(leaf.der()), now).is_some()
+        });
+        assert_eq!(is_authenticated, [true, false]);
+    }
 }
