@@ -8,7 +8,7 @@
 use std::collections::HashMap;
 
 use client::typed::Client;
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, Method, StatusCode, header};
 use k8s_openapi::api::{
     authentication::v1::{TokenReview, TokenReviewSpec, UserInfo},
     authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec},
@@ -20,9 +20,12 @@ use tracing::debug;
 use super::{lookup::Fault, tls::Caller};
 use crate::{limits, shared::Shared};
 
-/// The Node subresources that correspond to a request path. `get` permission on any one of them grants access
-/// to the path.
+/// The Node subresources that correspond to a request path. A permission on any one of them grants access to
+/// the path.
 type Subresources = &'static [&'static str];
+
+/// The verb and subresources that a request is authorized against.
+type Access = (&'static str, Subresources);
 
 /// What identifies a client.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -35,7 +38,7 @@ enum Credential {
 /// Reviews credentials and caches successful authorizations.
 pub struct Reviews {
     /// The expiry time of each cached authorization.
-    allowed: Mutex<HashMap<(Credential, Subresources), Instant>>,
+    allowed: Mutex<HashMap<(Credential, Access), Instant>>,
     turns: Semaphore,
 }
 
@@ -46,16 +49,17 @@ impl Default for Reviews {
 }
 
 impl Reviews {
-    /// Authorizes the bearer token in `headers`, or else the certificate of `caller`, for `path`.
+    /// Authorizes the certificate of `caller`, or else the bearer token in `headers`, for a request.
     pub async fn admit(
         &self,
         shared: &Shared,
         caller: Option<&Caller>,
         headers: &HeaderMap,
+        method: &Method,
         path: &[&str],
     ) -> Result<(), Fault> {
         let credential = credential(caller.and_then(Caller::user), headers);
-        let (key, now) = (credential.zip(subresources(path)).ok_or_else(unauthorized)?, Instant::now());
+        let (key, now) = (credential.zip(access(method, path)).ok_or_else(unauthorized)?, Instant::now());
         if self.allowed.lock().get(&key).is_some_and(|until| *until > now) {
             return Ok(());
         }
@@ -75,12 +79,22 @@ impl Reviews {
 
 fn credential(user: Option<(String, Vec<String>)>, headers: &HeaderMap) -> Option<Credential> {
     let token = token(headers).map(|token| Credential::Token(token.to_owned()));
-    token.or(user.map(|(name, groups)| Credential::Certificate(name, groups)))
+    user.map(|(name, groups)| Credential::Certificate(name, groups)).or(token)
 }
 
 fn token(headers: &HeaderMap) -> Option<&str> {
     let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.trim().split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
+}
+
+/// Only a wildcard rule allows a method that has no verb, such as HEAD.
+fn access(method: &Method, path: &[&str]) -> Option<Access> {
+    let verb = match method.as_str() {
+        "GET" => "get",
+        "POST" => "create",
+        _ => "",
+    };
+    Some((verb, subresources(path)?))
 }
 
 /// Returns the Node subresources that the kubelet authorizes a path against, or `None` if the path is not
@@ -118,23 +132,24 @@ async fn review(
     client: &Client,
     node: &str,
     credential: &Credential,
-    subresources: Subresources,
+    (verb, subresources): Access,
 ) -> Result<(), Fault> {
     let user = authenticate(client, credential).await?;
     for subresource in subresources {
-        let response = client.create(&may_get(&user, node, subresource)).await.map_err(failed)?;
+        let response = client.create(&access_review(&user, verb, node, subresource)).await.map_err(failed)?;
         if response.status.is_some_and(|status| status.allowed) {
             return Ok(());
         }
     }
     let (name, subresources) = (user.username.unwrap_or_default(), subresources.join(" "));
-    let why = format!("Forbidden (user={name}, verb=get, resource=nodes, subresource(s)=[{subresources}])");
+    let why =
+        format!("Forbidden (user={name}, verb={verb}, resource=nodes, subresource(s)=[{subresources}])");
     Err(Fault::new(StatusCode::FORBIDDEN, why))
 }
 
-fn may_get(user: &UserInfo, node: &str, subresource: &str) -> SubjectAccessReview {
+fn access_review(user: &UserInfo, verb: &str, node: &str, subresource: &str) -> SubjectAccessReview {
     let attributes = ResourceAttributes {
-        verb: Some("get".to_owned()),
+        verb: Some(verb.to_owned()),
         version: Some("v1".to_owned()),
         resource: Some("nodes".to_owned()),
         subresource: Some(subresource.to_owned()),
@@ -180,11 +195,18 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_authorized_unless_the_request_has_a_token() {
+    fn the_method_determines_the_verb() {
+        let verbs =
+            [Method::GET, Method::POST, Method::HEAD].map(|method| access(&method, &["stats"]).unwrap().0);
+        assert_eq!(verbs, ["get", "create", ""]);
+    }
+
+    #[test]
+    fn a_certificate_takes_precedence_over_a_token() {
         let user = || Some(("prometheus".to_owned(), Vec::new()));
         let headers = HeaderMap::from_iter([(header::AUTHORIZATION, "Bearer t".parse().unwrap())]);
-        assert!(matches!(credential(user(), &HeaderMap::new()), Some(Credential::Certificate(..))));
-        assert!(matches!(credential(user(), &headers), Some(Credential::Token(_))));
+        assert!(matches!(credential(user(), &headers), Some(Credential::Certificate(..))));
+        assert!(matches!(credential(None, &headers), Some(Credential::Token(_))));
         assert!(credential(None, &HeaderMap::new()).is_none());
     }
 

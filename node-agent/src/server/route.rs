@@ -116,7 +116,8 @@ impl Routes {
             _ => None,
         };
         if !caller.is_some_and(Caller::is_allowed)
-            && let Err(fault) = self.reviews.admit(&self.shared, caller, request.headers(), &parts).await
+            && let Err(fault) =
+                self.reviews.admit(&self.shared, caller, request.headers(), request.method(), &parts).await
         {
             return text(fault.code, fault.message);
         }

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, sync::Arc, time::SystemTime};
 
-use api::{certificates::Certificate, protected::REVOCATIONS, revocation};
+use api::{certificates::Certificate, identity, protected::REVOCATIONS, revocation};
 use client::Informer;
 use http_client::tls::{ClientVerifier, Roots, resolver};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -120,8 +120,10 @@ impl Caller {
     /// have been removed from the cluster.
     pub fn user(&self) -> Option<(String, Vec<String>)> {
         let (name, groups) = (&self.0.subject.common_name, &self.0.subject.organizations);
-        let all = groups.iter().cloned().chain(["system:authenticated".to_owned()]);
-        (!name.is_empty() && !name.starts_with("system:node:")).then(|| (name.clone(), all.collect()))
+        let is_anonymous =
+            name == "system:anonymous" || groups.iter().any(|group| group == "system:unauthenticated");
+        let all = groups.iter().cloned().chain((!is_anonymous).then(|| "system:authenticated".to_owned()));
+        identity::node_in(name).is_none().then(|| (name.clone(), all.collect()))
     }
 
     /// Whether the client's certificate is revoked. Until the revocation list has synced, all clients except
@@ -146,6 +148,25 @@ mod tests {
     use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, date_time_ymd};
 
     use super::*;
+
+    #[test]
+    fn only_ordinary_users_are_authorized_as_authenticated() {
+        for (name, group, expected) in [
+            ("prometheus", "a", Some("a system:authenticated")),
+            ("prometheus", "system:unauthenticated", Some("system:unauthenticated")),
+            ("system:anonymous", "a", Some("a")),
+            ("system:node:n1", "system:nodes", None),
+        ] {
+            let subject = api::certificates::Subject {
+                common_name: name.to_owned(),
+                organizations: vec![group.to_owned()],
+                descriptions: Vec::new(),
+            };
+            let caller =
+                Caller(Certificate { subject, serial: String::new(), not_before: jiff::Timestamp::MIN });
+            assert_eq!(caller.user().map(|(_, groups)| groups.join(" ")).as_deref(), expected, "{name}");
+        }
+    }
 
     #[test]
     fn a_certificate_authenticates_only_until_it_expires() {
