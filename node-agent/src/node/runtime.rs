@@ -29,11 +29,11 @@ impl Description {
     /// Queries the runtime. A failed call keeps the previous value.
     pub async fn refresh(&mut self, runtime: &dyn Runtime) {
         let (status, version, handlers, features, images) = tokio::join!(
-            runtime.status(),
-            runtime.version(),
-            runtime.handlers(),
-            runtime.features(),
-            runtime.list_images()
+            bounded(runtime.status()),
+            bounded(runtime.version()),
+            bounded(runtime.handlers()),
+            bounded(runtime.features()),
+            bounded(runtime.list_images())
         );
         self.observe(status, Instant::now());
         replace(&mut self.version, version);
@@ -52,6 +52,12 @@ impl Description {
     }
 }
 
+/// Limits a call, because the Node's status is not written while the agent waits for a frozen runtime.
+async fn bounded<T>(call: impl Future<Output = cri::Result<T>>) -> cri::Result<T> {
+    let response = tokio::time::timeout(limits::RUNTIME_OUTAGE_MAX, call).await;
+    response.unwrap_or_else(|_| Err(cri::Error::new(cri::Kind::Timeout, "the runtime did not respond")))
+}
+
 fn replace<T>(last: &mut T, response: cri::Result<T>) {
     if let Ok(value) = response {
         *last = value;
@@ -63,6 +69,15 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_frozen_runtime_is_down_before_the_request_timeout() {
+        let start = Instant::now();
+        let mut description = Description { responded_at: Some(start), ..Description::default() };
+        description.observe(bounded(std::future::pending()).await, Instant::now());
+        assert!(matches!(description.status, Some(Err(_))));
+        assert_eq!(start.elapsed().as_secs(), 30);
+    }
 
     #[test]
     fn a_runtime_is_down_after_half_a_minute_without_a_response() {
