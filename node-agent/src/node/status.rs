@@ -350,8 +350,10 @@ fn ready(inputs: &Inputs) -> Verdict {
             match found {
                 Some(c) if c.status => None,
                 Some(c) => Some(format!(
-                    "container runtime network not ready: {name}=false reason:{} message:{}",
-                    c.reason, c.message
+                    "container runtime {}not ready: {name}=false reason:{} message:{}",
+                    if *name == "NetworkReady" { "network " } else { "" },
+                    c.reason,
+                    c.message
                 )),
                 None => Some(format!("container runtime status check may not have completed yet: no {name}")),
             }
@@ -407,6 +409,14 @@ mod tests {
         let mut down = inputs(true);
         down.runtime.status = Some(Err(tonic::Status::unavailable("gone").into()));
         assert!(!ready(&down));
+    }
+
+    #[test]
+    fn a_runtime_that_is_not_ready_is_not_reported_as_a_network_fault() {
+        let mut inputs = inputs(false);
+        assert!(super::ready(&inputs).message.starts_with("container runtime network not ready: "));
+        inputs.runtime.status.as_mut().unwrap().as_mut().unwrap().conditions[0].status = false;
+        assert!(super::ready(&inputs).message.starts_with("container runtime not ready: "));
     }
 
     #[test]
