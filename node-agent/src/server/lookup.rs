@@ -64,16 +64,18 @@ pub async fn pod(
     if tokio::time::timeout(limits::POD_LOOKUP_TIMEOUT, pods.wait_synced()).await.is_err() {
         return Err(Fault::new(StatusCode::SERVICE_UNAVAILABLE, "the node has not listed its pods yet"));
     }
-    let found = pods.find(namespace, name).filter(|pod| uid.is_empty() || spec::uid(pod) == uid);
-    let found = match found {
-        Some(pod) if mirror::hash(&pod).is_some() => {
-            let statics = shared.statics.read();
-            let of = mirror::static_pod(&statics, &pod);
-            of.map(|of| Arc::new(Pod { status: pod.status.clone(), ..Pod::clone(of) }))
-        }
-        found => found,
-    };
+    let found = pods.find(namespace, name).and_then(|pod| resolve(pod, &shared.statics.read(), uid));
     found.ok_or_else(|| Fault::new(StatusCode::NOT_FOUND, format!("pod {name:?} does not exist")))
+}
+
+/// Returns the pod that the node runs for `listed`. A static pod matches its own UID and its mirror's.
+fn resolve(listed: Arc<Pod>, statics: &manifest::Pods, uid: &str) -> Option<Arc<Pod>> {
+    let has_uid = |pod: &Pod| uid.is_empty() || spec::uid(pod) == uid;
+    if mirror::hash(&listed).is_none() {
+        return has_uid(&listed).then_some(listed);
+    }
+    let of = mirror::static_pod(statics, &listed).filter(|of| has_uid(&listed) || has_uid(of))?;
+    Some(Arc::new(Pod { status: listed.status.clone(), ..Pod::clone(of) }))
 }
 
 /// Lists the pods that the node runs. Static pods replace their mirrors, so that their UIDs are those in logs
@@ -155,6 +157,19 @@ fn waiting_reason(pod: &Pod, container: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_static_pod_is_found_by_either_uid() {
+        let [of, listed] = ["static", "mirror"].map(|uid| {
+            let annotations = serde_json::json!({"kubernetes.io/config.mirror": "hash"});
+            let pod = serde_json::json!({"metadata": {"name": "p", "uid": uid, "annotations": annotations}});
+            Arc::new(serde_json::from_value::<Pod>(pod).unwrap())
+        });
+        let statics = manifest::Pods::from([("hash".to_owned(), of)]);
+        let found = ["", "static", "mirror", "other"]
+            .map(|uid| resolve(Arc::clone(&listed), &statics, uid).is_some());
+        assert_eq!(found, [true, true, true, false]);
+    }
 
     #[test]
     fn static_pods_are_listed_without_a_mirror() {
