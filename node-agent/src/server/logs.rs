@@ -67,11 +67,17 @@ impl LogOptions {
             (None, Some(text)) => Some(text.parse().map_err(|_| invalid("sinceTime", text))?),
             (None, None) => None,
         };
+        // Direct clients of the kubelet still send the old name.
+        let tail_lines = match query.get("tail") {
+            None | Some("") => number("tailLines")?,
+            Some("all") => None,
+            Some(_) => number("tail")?,
+        };
         Ok(Self {
             follow: query.is_set(&["follow"]),
             previous: query.is_set(&["previous"]),
             timestamps: query.is_set(&["timestamps"]),
-            tail_lines: number("tailLines")?,
+            tail_lines,
             limit_bytes: number("limitBytes")?,
             since,
             stream: match query.get("stream") {
@@ -355,6 +361,8 @@ mod tests {
             ("", "one\ntwo\nthree\n"),
             ("tailLines=1", "three\n"),
             ("tailLines=0", ""),
+            ("tail=1", "three\n"),
+            ("tail=all&tailLines=0", "one\ntwo\nthree\n"),
             ("tailLines=99", "one\ntwo\nthree\n"),
             ("limitBytes=5", "one\nt"),
             ("sinceTime=2026-11-20T10:00:01.5Z", "three\n"),
