@@ -28,7 +28,8 @@ const COUNTERS: [Metric<Group>; 13] = [
     ("cpu_cfs_throttled_periods_total", "Number of throttled CFS periods.", |g| Some(g.throttling?[1])),
     ("cpu_cfs_throttled_seconds_total", "Total time throttled.", |g| Some(g.throttling?[2])),
     ("memory_failcnt", "Number of times that memory usage reached the limit.", |g| g.memory_limit_hits),
-    ("oom_events_total", "Number of OOM-killed processes.", |g| g.oom_kills),
+    // Only containers count their processes. Their parents would report the same kills again.
+    ("oom_events_total", "Number of OOM-killed processes.", |g| g.processes.and(g.oom_kills)),
     ("pressure_cpu_waiting_seconds_total", "Time that a task waited for CPU.", |g| stalled_s(g, 0, 0)),
     ("pressure_cpu_stalled_seconds_total", "Time that all tasks waited for CPU.", |g| stalled_s(g, 0, 1)),
     ("pressure_memory_waiting_seconds_total", "Time that a task waited for memory.", |g| stalled_s(g, 1, 0)),
@@ -207,6 +208,8 @@ mod tests {
         ] {
             assert!(text.lines().any(|known| known == line), "{line}\n{text}");
         }
+        assert_eq!(text.matches("container_oom_events_total{").count(), 1, "a kill is reported once");
+        assert!(!text.contains(&format!("container_processes{{{pod}}}")), "a process is counted once");
         assert!(!text.contains("container_memory_cache{"), "what is not known is left out");
         assert_eq!(text.matches(r#"interface="eth0"} 900"#).count(), 1, "traffic is reported once per pod");
     }

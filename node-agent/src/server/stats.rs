@@ -149,7 +149,12 @@ impl Writer<'_> {
         row["volume"] = json!((!rows.is_empty()).then_some(rows));
         row["ephemeral-storage"] = self.disk(&disk.with_usage(total));
         row["network"] = self.network(&pod.interfaces, main);
-        row["process_stats"] = json!({"process_count": whole(pod.cgroup.counters.processes)});
+        let processes = pod
+            .containers
+            .iter()
+            .filter_map(|one| one.cgroup.counters.processes)
+            .reduce(|sum, more| sum + more);
+        row["process_stats"] = json!({"process_count": whole(processes)});
         row
     }
 

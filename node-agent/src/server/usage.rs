@@ -214,7 +214,6 @@ impl Reader<'_> {
         let total = |of: fn(&Group) -> Option<f64>| -> Option<f64> {
             containers.iter().map(|container| of(&container.cgroup.counters)).sum()
         };
-        counters.processes = total(|group| group.processes);
         counters.cpu_nanos = counters.cpu_nanos.or(total(|group| group.cpu_nanos));
         counters.memory_bytes = counters.memory_bytes.or(total(|group| group.memory_bytes));
         counters.working_set_bytes = counters.working_set_bytes.or(total(|group| group.working_set_bytes));
@@ -278,6 +277,8 @@ pub(super) mod tests {
             ("kubepods/memory.current", "9000\n"),
             ("kubepods/burstable/podp/cpu.stat", "usage_usec 9000000\n"),
             ("kubepods/burstable/podp/memory.current", "8000\n"),
+            ("kubepods/burstable/podp/memory.events", "oom_kill 1\n"),
+            ("kubepods/burstable/podp/p-a/memory.events", "oom_kill 1\n"),
             ("kubepods/burstable/podp/p-a/cgroup.procs", "1\n4\n"),
             ("kubepods/burstable/podp/p-a/cpu.stat", "usage_usec 2000000\nnr_periods 10\nnr_throttled 4\n"),
             ("kubepods/burstable/podp/p-a/cpu.pressure", stalls),
@@ -353,13 +354,13 @@ pub(super) mod tests {
     #[test]
     fn a_pod_is_measured_by_its_cgroup_and_lists_only_running_containers() {
         let row = |pod: &Pod| {
-            let Group { cpu_nanos, working_set_bytes, processes, .. } = pod.cgroup.counters;
-            (cpu_nanos, working_set_bytes, processes, pod.containers.len(), pod.interfaces.len())
+            let Group { cpu_nanos, working_set_bytes, .. } = pod.cgroup.counters;
+            (cpu_nanos, working_set_bytes, pod.containers.len(), pod.interfaces.len())
         };
         let expected = [
-            (Some(9e9), Some(8000.0), Some(3.0), 2, 2),
-            (Some(3e9), Some(8192.0), None, 2, 0),
-            (Some(3e9), Some(8192.0), None, 2, 0),
+            (Some(9e9), Some(8000.0), 2, 2),
+            (Some(3e9), Some(8192.0), 2, 0),
+            (Some(3e9), Some(8192.0), 2, 0),
         ];
         assert_eq!(snapshot().pods.iter().map(row).collect::<Vec<_>>(), expected);
     }
