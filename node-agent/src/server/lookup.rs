@@ -142,7 +142,15 @@ pub async fn log(shared: &Shared, pod: &Pod, container: &str, previous: bool) ->
         }));
     };
     let status = shared.runtime.container_status(&chosen.id).await.map_err(Fault::of_runtime)?;
-    Ok(Log { path: PathBuf::from(status.log_path), container_id: chosen.id.clone() })
+    Ok(Log { path: existing(status.log_path).await?, container_id: chosen.id.clone() })
+}
+
+/// Checks for a log file before the response starts, after which an error can only abort the connection.
+async fn existing(path: String) -> Result<PathBuf, Fault> {
+    let failed =
+        |why| Fault::new(StatusCode::BAD_REQUEST, format!("failed to open log file {path:?}: {why}"));
+    tokio::fs::metadata(&path).await.map_err(failed)?;
+    Ok(PathBuf::from(path))
 }
 
 fn waiting_reason(pod: &Pod, container: &str) -> Option<String> {
@@ -157,6 +165,12 @@ fn waiting_reason(pod: &Pod, container: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_missing_log_file_is_an_error_response() {
+        let fault = existing("/nonexistent/0.log".to_owned()).await.unwrap_err();
+        assert_eq!(fault.code, StatusCode::BAD_REQUEST);
+    }
 
     #[test]
     fn a_static_pod_is_found_by_either_uid() {
