@@ -24,8 +24,11 @@ impl Options {
     pub fn from_settings(settings: Map<String, Value>) -> Result<Self, Error> {
         let (mut own, mut faults) = (Map::new(), Vec::new());
         for (key, value) in settings {
-            let is_foreign = rows().any(|row| !row.is_supported() && row.covers(&key));
-            if is_foreign {
+            let row = rows().find(|row| row.covers(&key));
+            if row.is_some() && selects_default(&key, &value) {
+                continue;
+            }
+            if row.is_some_and(|row| !row.is_supported()) {
                 check(&key, &value, &mut faults);
             } else if let Err(why) = api::json::from_value::<Self>(json!({ &key: &value })) {
                 // serde's error does not name the key.
@@ -53,6 +56,17 @@ impl Row {
 
     fn accepts(self, value: &Value) -> bool {
         quoted(self.accepted).any(|text| api::json::from_str::<Value>(text).is_ok_and(|one| one == *value))
+    }
+}
+
+/// Whether the kubelet treats this value of a field as unset. Generated configurations are full of such values.
+fn selects_default(key: &str, value: &Value) -> bool {
+    match (key, value) {
+        // For these, an empty string means "none".
+        ("resolvConf" | "staticPodPath" | "clusterDomain", Value::String(_)) => false,
+        (_, Value::String(text)) => text.is_empty(),
+        ("maxPods", Value::Number(count)) => count.as_u64() == Some(0),
+        _ => value.is_null(),
     }
 }
 
@@ -121,6 +135,16 @@ mod tests {
         // The fields of Kubernetes v1.36, with `apiVersion` and `kind`.
         let keys: BTreeSet<_> = seen.iter().map(|path| path.split('.').next()).collect();
         assert_eq!(keys.len(), 127);
+    }
+
+    #[test]
+    fn empty_values_select_the_defaults() {
+        let settings = json!({
+            "containerRuntimeEndpoint": "", "cpuManagerPolicy": "", "evictionHard": null, "maxPods": 0,
+            "imagePullCredentialsVerificationPolicy": "", "providerID": "", "clusterDNS": null,
+        });
+        let parsed = Options::from_settings(settings.as_object().unwrap().clone()).unwrap();
+        assert_eq!(json!(parsed), json!(Options::default()));
     }
 
     #[test]

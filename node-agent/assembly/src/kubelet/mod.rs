@@ -146,6 +146,7 @@ mod tests {
             (json!({}), "/clusterDns", json!(["10.96.0.10"])),
             (json!({"clusterDNS": ["169.254.20.10"]}), "/clusterDns", json!(["169.254.20.10"])),
             (json!({"resolvConf": "/etc/pods.conf"}), "/resolvConf", json!("/etc/pods.conf")),
+            (json!({"resolvConf": ""}), "/resolvConf", json!("")),
             (json!({"registerWithTaints": [taint]}), "/registerWithTaints", json!([taint])),
             (json!({"nodeTaints": ["gpu:NoSchedule"]}), "/registerWithTaints", json!([taint])),
             (json!({"cpuCFSQuota": false}), "/cpuCFSQuota", json!(false)),
