@@ -195,6 +195,16 @@ fn sandbox_name(config: &PodSandboxConfig) -> String {
 /// `runsc`, must be rejected.
 pub const HANDLERS: [&str; 4] = ["", "runc", "crun", crate::cdi::NVIDIA_HANDLER];
 
+/// Fails if the pod asks for another runtime, through its RuntimeClass or through containerd's annotation.
+fn check_handler(config: &PodSandboxConfig, handler: &str) -> Result<()> {
+    let annotation = config.annotations.get("io.kubernetes.cri.untrusted-workload");
+    let handler = if annotation.is_some_and(|value| value == "true") { "untrusted" } else { handler };
+    if HANDLERS.contains(&handler) {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!("no runtime for {handler:?} is configured; the handlers are {HANDLERS:?}")))
+}
+
 /// Returns the pod's hostname. As in containerd, uses the node's hostname if the pod is on the host network
 /// or sets no hostname.
 fn hostname(config: &PodSandboxConfig) -> String {
@@ -212,11 +222,7 @@ impl Runtime {
         if metadata.name.is_empty() || metadata.uid.is_empty() {
             return Err(Error::Invalid("a sandbox needs a name and a uid".into()));
         }
-        if !HANDLERS.contains(&handler.as_str()) {
-            return Err(Error::Invalid(format!(
-                "no runtime for {handler:?} is configured; the handlers are {HANDLERS:?}"
-            )));
-        }
+        check_handler(&config, &handler)?;
         let name = self.reserve_name(sandbox_name(&config))?;
         let id = new_id();
         let cgroup = config.linux.as_ref().map(|linux| linux.cgroup_parent.clone()).unwrap_or_default();
@@ -635,6 +641,15 @@ mod tests {
             options(good, good, NamespaceMode::Node),
         ] {
             assert!(own_users(&wrong).is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn an_untrusted_workload_does_not_run_in_an_ordinary_container() {
+        for (value, is_accepted) in [("true", false), ("false", true)] {
+            let annotations = [("io.kubernetes.cri.untrusted-workload".into(), value.into())].into();
+            let config = PodSandboxConfig { annotations, ..PodSandboxConfig::default() };
+            assert_eq!(check_handler(&config, "").is_ok(), is_accepted, "{value}");
         }
     }
 
