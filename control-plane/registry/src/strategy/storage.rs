@@ -124,6 +124,18 @@ impl Strategy for PersistentVolume {
         one_of("spec.volumeMode", spec.get("volumeMode"), &["Block", "Filesystem"], causes);
     }
 
+    /// Updates are exempt, so that volumes stored by earlier versions can still be bound and deleted.
+    fn validate_create(&self, object: &Value, causes: &mut Vec<Cause>) {
+        const OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
+        const TYPES: &str = "awsElasticBlockStore azureDisk azureFile cephfs cinder gcePersistentDisk glusterfs \
+            iscsi nfs photonPersistentDisk quobyte rbd vsphereVolume";
+        let is_allowed = TYPES.split(' ').any(|kind| object["spec"].get(kind).is_some());
+        if !is_allowed && object["metadata"]["annotations"].get(OPTIONS).is_some() {
+            let why = "may not specify mount options for this volume type";
+            causes.push(Cause::forbidden(format!("metadata.annotations.{OPTIONS}"), why));
+        }
+    }
+
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         // Unlike upstream, a local volume can switch to a newer copy on another node. It can never switch
         // back.

@@ -27,6 +27,21 @@ async fn a_provisioned_volume_is_accepted_with_its_finalizers() {
 }
 
 #[tokio::test]
+async fn only_older_volume_types_take_mount_options_from_an_annotation() {
+    let world = world().await;
+    for (kind, source, is_accepted) in [
+        ("nfs", json!({"server": "nas", "path": "/data"}), true),
+        ("csi", json!({"driver": "disk.example.com", "volumeHandle": "1"}), false),
+    ] {
+        let volume = json!({
+            "metadata": {"name": kind, "annotations": {"volume.beta.kubernetes.io/mount-options": "ro"}},
+            "spec": {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], kind: source},
+        });
+        assert_eq!(world.create("persistentvolumes", volume).await.is_ok(), is_accepted, "{kind}");
+    }
+}
+
+#[tokio::test]
 async fn a_claim_may_be_given_a_node_and_lose_it_again() {
     let world = world().await;
     let claim = json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"],
