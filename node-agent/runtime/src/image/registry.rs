@@ -98,10 +98,11 @@ impl Repository {
     /// not tell.
     pub async fn resolve(&self, reference: &str) -> Result<Option<String>> {
         match in_time(Box::pin(self.request(Method::HEAD, "manifests", reference, 0))).await {
-            Ok(_) if is_digest(reference) => Ok(Some(reference.to_owned())),
             Ok(response) => {
                 let digest = response.headers().get("docker-content-digest").and_then(|it| it.to_str().ok());
-                Ok(digest.filter(|digest| is_digest(digest)).map(String::from))
+                // The status alone proves nothing, because a proxy may answer with its login page.
+                let is_valid = |it: &&str| is_digest(it) && (*it == reference || !is_digest(reference));
+                Ok(digest.filter(is_valid).map(String::from))
             }
             Err(error @ Error::RegistryUnavailable(_)) => Err(error),
             // Some registries do not implement HEAD, and only a GET response explains a refusal.
@@ -587,6 +588,23 @@ mod tests {
             tokio::select! {
                 () = serve(&registry, handler) => {}
                 manifest = repository.manifest("1") => assert!(manifest.is_ok(), "{method} {manifest:?}"),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_digest_is_resolved_only_if_the_response_confirms_it() {
+        let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let digest = digest_of(b"private");
+        for (header, expected) in [
+            (format!("Docker-Content-Digest: {digest}"), Some(digest.clone())),
+            (format!("Docker-Content-Digest: {}", digest_of(b"other")), None),
+            ("Content-Type: text/html".to_owned(), None),
+        ] {
+            let repository = repository(&registry, false);
+            tokio::select! {
+                () = serve(&registry, |_| format!("200 X\r\n{header}")) => {}
+                resolved = repository.resolve(&digest) => assert_eq!(resolved.unwrap(), expected),
             }
         }
     }
