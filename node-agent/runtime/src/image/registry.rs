@@ -251,6 +251,8 @@ impl Repository {
     /// Sends a request, and repeats it after a failure that is likely to be brief.
     async fn execute(&self, request: Request) -> reqwest::Result<Response> {
         let client = self.loopback.as_ref().filter(|_| is_loopback(request.url())).unwrap_or(&self.client);
+        // A mirror has a successor, and so has HTTPS on a loopback address.
+        let is_last_resort = !self.endpoint.is_listed && !is_loopback(&self.endpoint.url);
         let mut last_status = None;
         for failures in 1..REGISTRY_ATTEMPTS_MAX {
             let Some(attempt) = request.try_clone() else { break };
@@ -259,7 +261,8 @@ impl Repository {
             let is_brief = match &outcome {
                 Ok(_) if matches!(status, Some(500 | 503 | 504)) => status != last_status,
                 Ok(_) => matches!(status, Some(408 | 429)),
-                Err(error) => !error.is_connect() && !error.is_timeout(),
+                Err(error) if error.is_connect() => is_last_resort,
+                Err(error) => !error.is_timeout(),
             };
             if !is_brief {
                 return outcome;
@@ -634,6 +637,29 @@ mod tests {
                 () = serve(&registry, handler) => {}
                 manifest = repository.manifest("1") => assert_eq!(manifest.is_ok(), is_pulled, "{statuses:?}"),
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_failed_handshake_is_retried_unless_another_endpoint_follows() {
+        let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for (is_listed, expected) in [(false, REGISTRY_ATTEMPTS_MAX), (true, 1)] {
+            let mut repository = repository(&registry, is_listed);
+            repository.endpoint.url = "https://a.example/v2".parse().unwrap();
+            let url = format!("https://{}", registry.local_addr().unwrap());
+            let mut connections = 0;
+            let hang_up = async {
+                while registry.accept().await.is_ok() {
+                    connections += 1;
+                }
+            };
+            tokio::select! {
+                () = hang_up => {}
+                outcome = repository.execute(Request::new(Method::GET, url.parse().unwrap())) => {
+                    assert!(outcome.is_err());
+                }
+            }
+            assert_eq!(connections, expected);
         }
     }
 
