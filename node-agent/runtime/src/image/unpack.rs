@@ -65,6 +65,9 @@ fn unpack_within(archive: impl Read, directory: &Path, cpu_time: Duration) -> Re
     let mut entries = archive.entries().map_err(failed)?;
     while let (Some(entry), headers) = budget.read_headers(|| entries.next()) {
         let mut entry = entry.map_err(failed)?;
+        if has_no_content(entry.header().entry_type()) {
+            budget.absent.set(entry.size().next_multiple_of(BLOCK_BYTES as u64));
+        }
         layer
             .add(&mut entry, &headers, &mut directories)
             .map_err(|error| with_entry_path(&entry, error))
@@ -84,6 +87,13 @@ fn unpack_within(archive: impl Read, directory: &Path, cpu_time: Duration) -> Re
         bytes: reader.bytes - budget.skipped.get(),
         implicit: layer.implicit.take(),
     })
+}
+
+/// Whether the next header follows directly, whatever the size field says. Go's writer keeps the size of a
+/// file that it stores as a hard link.
+fn has_no_content(kind: EntryType) -> bool {
+    use EntryType::{Block, Char, Directory, Fifo, Link, Symlink};
+    matches!(kind, Link | Symlink | Char | Block | Directory | Fifo)
 }
 
 fn with_entry_path(entry: &Entry<'_, impl Read>, error: io::Error) -> io::Error {
@@ -118,6 +128,8 @@ struct Budget {
     written: Cell<u64>,
     /// Zero bytes of the uncompressed archive that were not written.
     skipped: Cell<u64>,
+    /// Bytes that the `tar` crate expects next, but the archive does not contain. They read as zeros.
+    absent: Cell<u64>,
     entries: Cell<u64>,
     /// What has been read of the next entry's headers, or `None` within an entry.
     headers: RefCell<Option<Vec<u8>>>,
@@ -245,6 +257,13 @@ struct Hashing<'a, R> {
 
 impl<R: Read> Read for Hashing<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let absent = self.budget.absent.get();
+        if absent > 0 {
+            self.budget.check_time()?;
+            let count = io::repeat(0).take(absent).read(buffer)?;
+            self.budget.absent.set(absent - count as u64);
+            return Ok(count);
+        }
         let count = self.inner.read(buffer)?;
         self.hash.update(&buffer[..count]);
         self.bytes += count as u64;

@@ -543,6 +543,24 @@ fn irregular_archives_unpack_as_in_containerd() {
 }
 
 #[test]
+fn the_size_of_a_link_or_directory_does_not_hide_the_next_entries() {
+    if !is_root() {
+        return;
+    }
+    use tar::EntryType::{Directory, Link, Regular, Symlink};
+    for (kind, target) in [(Link, "first"), (Symlink, "first"), (Directory, "")] {
+        let mut layer = tar_of(&[("first", Regular, ""), ("sized", kind, target), ("last", Regular, "x")]);
+        let mut header = tar::Header::from_byte_slice(&layer[512..1024]).clone();
+        header.set_size(1000);
+        header.set_cksum();
+        layer[512..1024].copy_from_slice(header.as_bytes());
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(unpack::unpack(&layer[..], directory.path()).unwrap().diff_id, digest_of(&layer));
+        assert_eq!(std::fs::read(directory.path().join("last")).unwrap(), b"x", "{kind:?}");
+    }
+}
+
+#[test]
 fn an_acl_is_unpacked_and_inherited_by_an_unlisted_directory() {
     if !is_root() {
         return;
