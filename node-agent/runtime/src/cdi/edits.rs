@@ -8,6 +8,7 @@ use libcontainer::oci_spec::runtime::{
 use serde::Deserialize;
 
 use crate::error::{Error, Result};
+use crate::image::config::nullable;
 use crate::limits::CDI_HOOK_TIMEOUT;
 use crate::spec;
 
@@ -15,13 +16,18 @@ use crate::spec;
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct Edits {
+    #[serde(deserialize_with = "nullable")]
     env: Vec<String>,
+    #[serde(deserialize_with = "nullable")]
     device_nodes: Vec<DeviceNode>,
+    #[serde(deserialize_with = "nullable")]
     mounts: Vec<Mount>,
+    #[serde(deserialize_with = "nullable")]
     hooks: Vec<Hook>,
-    #[serde(alias = "additionalGIDs")]
+    #[serde(alias = "additionalGIDs", deserialize_with = "nullable")]
     additional_gids: Vec<u32>,
     intel_rdt: Option<LinuxIntelRdt>,
+    #[serde(deserialize_with = "nullable")]
     net_devices: Vec<LinuxNetDevice>,
 }
 
@@ -46,7 +52,7 @@ struct Mount {
     host_path: String,
     container_path: String,
     r#type: Option<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     options: Vec<String>,
 }
 

@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use super::edits::Edits;
 use crate::error::{Error, Result};
+use crate::image::config::nullable;
 use crate::limits::CDI_SPEC_BYTES_MAX;
 
 /// A CDI spec file, which defines devices of one kind, such as `nvidia.com/gpu`.
@@ -18,7 +19,7 @@ struct Spec {
     kind: String,
     devices: Vec<Device>,
     /// Edits for every container that uses any device in this file.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     container_edits: Edits,
 }
 
@@ -145,6 +146,16 @@ mod tests {
         assert_eq!(variables(&[("etc/a.yaml", YAML)], &both).unwrap(), r#"["ALL=1","ZERO=etc","ONE=etc"]"#);
         let files = [("etc/a.yaml", YAML), ("run/a.json", JSON), ("run/broken.json", "{")];
         assert_eq!(variables(&files, &both).unwrap(), r#"["ZERO=run","ALL=1","ONE=etc"]"#);
+    }
+
+    #[test]
+    fn null_stands_for_no_edits() {
+        let text = JSON
+            .replace(r#""devices""#, r#""containerEdits": null, "devices""#)
+            .replace(r#""env""#, r#""deviceNodes": null, "hooks": null, "mounts": null, "env""#);
+        for file in ["etc/a.json", "etc/a.yaml"] {
+            assert_eq!(variables(&[(file, text.as_str())], &["a.com/gpu=0"]).unwrap(), r#"["ZERO=run"]"#);
+        }
     }
 
     #[test]

@@ -233,7 +233,7 @@ fn in_any_case<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Defa
 }
 
 /// Deserializes `null` as the default value, because Docker writes `null` for an empty list.
-pub(super) fn nullable<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+pub(crate) fn nullable<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: serde::Deserializer<'de>,
     T: Default + Deserialize<'de>,
