@@ -10,7 +10,7 @@ use client::{Informer, error::chain, refs, volumes};
 use futures::{StreamExt, stream::FuturesUnordered};
 use k8s_openapi::api::core::v1::{self as core, PersistentVolume, Pod};
 use proto::csi as v1;
-use tokio::time::Instant;
+use tokio::{sync::mpsc, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -66,16 +66,19 @@ pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: Cancellatio
     shutdown.run_until_cancelled(futures::future::join4(measure, maintain, refresh, release)).await;
 }
 
-/// Starts a round of maintenance periodically and when a driver registers. A round skips the volumes that are
-/// still busy, so a hung call delays no other volume. Never returns.
+/// Starts a round of maintenance periodically and when a driver registers, and maintains a pod's volumes when its
+/// annotations change. Skips the volumes that are still busy, so a hung call delays no other volume. Never returns.
 async fn maintain_volumes(shared: &Arc<Shared>, pods: &Informer<Pod>) {
     pods.wait_synced().await;
     let mut registered = shared.csi.registered.subscribe();
     let turns = &KeyedMutex::<String, { limits::VOLUMES_AT_ONCE_MAX }>::default();
     let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+    let (mut annotated, mut next) = (annotated_pods(pods), Instant::now());
+    let mut only: Option<Arc<Pod>> = None;
     loop {
         let mut present = BTreeSet::new();
-        for used in pods.list().into_iter().flat_map(|pod| of_pod(shared, &pod)) {
+        let due = only.clone().map_or_else(|| pods.list(), |pod| vec![pod]);
+        for used in due.into_iter().flat_map(|pod| of_pod(shared, &pod)) {
             let id = (spec::uid(&used.pod).to_owned(), used.volume.name.clone());
             present.insert(id.clone());
             if busy.insert(id.clone()) {
@@ -85,19 +88,36 @@ async fn maintain_volumes(shared: &Arc<Shared>, pods: &Informer<Pod>) {
                 });
             }
         }
-        shared.csi.driver_usages.lock().retain(|id, _| present.contains(id));
-        let next = Instant::now() + limits::VOLUME_UPKEEP;
-        loop {
+        if only.is_none() {
+            shared.csi.driver_usages.lock().retain(|id, _| present.contains(id));
+            next = Instant::now() + limits::VOLUME_UPKEEP;
+        }
+        only = loop {
             tokio::select! {
-                () = tokio::time::sleep_until(next) => break,
-                _ = registered.changed() => break,
+                () = tokio::time::sleep_until(next) => break None,
+                _ = registered.changed() => break None,
+                Some(pod) = annotated.recv() => break Some(pod),
                 Some((id, usage)) = running.next() => {
                     busy.remove(&id);
                     shared.csi.driver_usages.lock().insert(id, usage);
                 }
             }
-        }
+        };
     }
+}
+
+/// Yields the pods whose annotations change, which is how users ask a kubelet to refresh a pod's volumes.
+fn annotated_pods(pods: &Informer<Pod>) -> mpsc::Receiver<Arc<Pod>> {
+    let (sender, receiver) = mpsc::channel(limits::VOLUMES_AT_ONCE_MAX);
+    pods.on_later_change(move |change| {
+        if let (Some(old), Some(new)) = (&change.old, &change.new)
+            && old.metadata.annotations != new.metadata.annotations
+        {
+            // If the queue is full, the pod waits for the next round.
+            drop(sender.try_send(Arc::clone(new)));
+        }
+    });
+    receiver
 }
 
 /// A CSI volume mounted by a pod.

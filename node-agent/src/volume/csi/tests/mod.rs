@@ -457,3 +457,19 @@ async fn a_pod_stops_waiting_for_an_attachment_that_is_no_longer_required() {
     node.wait_running("web").await;
     node.wait("the volume is free", async |node| node.in_use().await.is_empty().then_some(())).await;
 }
+
+#[tokio::test]
+async fn a_new_annotation_republishes_the_volumes_of_its_pod() {
+    let Some(node) = Node::start(json!({"attachRequired": false, "requiresRepublish": true})).await else {
+        return;
+    };
+    node.create_volume("disk", json!({})).await;
+    node.create_user("web", "disk").await;
+    node.wait_running("web").await;
+    node.calls();
+    let patch = json!({"metadata": {"annotations": {"refresh": "1"}}});
+    node.client.namespaced::<Pod>("default").merge("web", &patch).await.unwrap();
+    let is_republished = async |node: &Node| node.calls().contains(&"publish disk".into()).then_some(());
+    let before_next_round = crate::limits::VOLUME_UPKEEP / 2;
+    tokio::time::timeout(before_next_round, node.wait("republishing", is_republished)).await.unwrap();
+}
