@@ -40,7 +40,8 @@ pub trait Kernel: Send + Sync + 'static {
     /// Bind-mounts an open file or directory at `path`. The mount is not recursive, because unmounting its
     /// submounts later would also unmount them at the source.
     fn bind(&self, open: BorrowedFd<'_>, path: &Path) -> io::Result<()>;
-    /// Unmounts `path`, falling back to a lazy unmount if it is busy, and to a forced one if it hangs.
+    /// Unmounts `path` with its submounts, whose copies elsewhere stay mounted. Falls back to a lazy unmount if
+    /// it is busy, and to a forced one if it hangs.
     fn unmount(&self, path: &Path) -> io::Result<()>;
     /// Whether `path` is a mount point.
     fn is_mount_point(&self, path: &Path) -> io::Result<bool>;
@@ -100,7 +101,7 @@ impl Kernel for Fake {
     }
 
     fn unmount(&self, path: &Path) -> io::Result<()> {
-        self.mounts.lock().remove(path);
+        self.mounts.lock().retain(|point| !point.starts_with(path));
         Ok(())
     }
 

@@ -130,4 +130,28 @@ mod tests {
         tree::remove(&pod).unwrap();
         assert!(data.join("row").exists());
     }
+
+    #[tokio::test]
+    async fn teardown_leaves_the_mounts_below_the_source_of_a_bind_mount() {
+        use rustix::mount::{MountPropagationFlags, mount_change};
+        if !rustix::process::geteuid().is_root() {
+            return test_support::skip("root");
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let [pod, data, inner, point] =
+            ["pod", "disk", "disk/inner", "pod/subpaths/main/0"].map(|name| dir.path().join(name));
+        let tmpfs = |path: &Path| {
+            fs::create_dir(path).unwrap();
+            Linux.mount_tmpfs(path, crate::sys::kernel::Tmpfs::default()).unwrap();
+        };
+        tmpfs(&data);
+        mount_change(&data, MountPropagationFlags::SHARED).unwrap();
+        bind(&Linux, &data, &point).unwrap();
+        tmpfs(&inner);
+        assert_eq!(Linux.mounts_below(&pod).unwrap().len(), 2);
+        crate::volume::tear_down(Arc::new(Linux), pod).await.unwrap();
+        let has_survived = Linux.is_mount_point(&inner).unwrap();
+        Linux.unmount(&data).unwrap();
+        assert!(has_survived);
+    }
 }

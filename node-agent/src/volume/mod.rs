@@ -383,7 +383,7 @@ async fn unmount_sub_paths_and_memory(kernel: Arc<dyn Kernel>, pod_dir: PathBuf)
             .map(|plugin| pod_dir.join(format!("volumes/kubernetes.io~{plugin}")));
         let mut points = kernel.mounts_below(&pod_dir).map_err(|e| Error::File(pod_dir, e))?;
         points.retain(|point| plugins.iter().chain([&sub_paths]).any(|dir| point.starts_with(dir)));
-        for point in points {
+        for point in outermost(points) {
             kernel.unmount(&point).map_err(|e| Error::Operation("unmount", point.clone(), e))?;
             // Removing the mount point also detaches its copies in other mount namespaces, which would keep
             // the memory in use. After a failure, `tear_down` removes it.
@@ -401,7 +401,7 @@ pub async fn tear_down(kernel: Arc<dyn Kernel>, pod_dir: PathBuf) -> Result<(), 
     let all = move || {
         let volumes = pod_dir.join("volumes");
         let io = |e| Error::File(volumes.to_owned(), e);
-        for point in kernel.mounts_below(&pod_dir).map_err(io)? {
+        for point in outermost(kernel.mounts_below(&pod_dir).map_err(io)?) {
             kernel.unmount(&point).map_err(|e| Error::Operation("unmount", point, e))?;
         }
         // Never delete files inside a volume that is still mounted.
@@ -411,6 +411,14 @@ pub async fn tear_down(kernel: Arc<dyn Kernel>, pod_dir: PathBuf) -> Result<(), 
         tree::remove(&volumes).map_err(io)
     };
     tokio::task::spawn_blocking(all).await?
+}
+
+/// Drops the mount points that are inside others. Unmounting one of those by itself would also unmount the
+/// original that has propagated into a bind mount, such as a disk of the host or the volume of another pod.
+fn outermost(mut points: Vec<PathBuf>) -> Vec<PathBuf> {
+    points.sort();
+    points.dedup_by(|later, outer| *later != *outer && later.starts_with(outer));
+    points
 }
 
 /// Lists a directory. A path that is missing or is not a directory has no entries.

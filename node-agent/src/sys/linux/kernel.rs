@@ -10,7 +10,7 @@ use std::{
 use rustix::{
     fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx},
     io::Errno,
-    mount::{MountFlags, UnmountFlags},
+    mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount_change},
 };
 
 use crate::{
@@ -66,7 +66,11 @@ impl Kernel for Linux {
     fn unmount(&self, path: &Path) -> io::Result<()> {
         let own = path.to_owned();
         let gentle = move || match rustix::mount::unmount(&own, UnmountFlags::NOFOLLOW) {
-            Err(Errno::BUSY) => rustix::mount::unmount(&own, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH),
+            Err(Errno::BUSY) => {
+                // A bind mount receives the mounts below its source, and would pass their removal back to it.
+                mount_change(&own, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
+                rustix::mount::unmount(&own, UnmountFlags::NOFOLLOW | UnmountFlags::DETACH)
+            }
             done => done,
         };
         if let Some(done) = within(limits::UNMOUNT_TIMEOUT, gentle)? {
