@@ -7,6 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rustix::fs::{StatVfsMountFlags, statvfs};
 
 /// The filesystem for a blank device whose volume does not specify one.
 const DEFAULT_FILE_SYSTEM: &str = "ext4";
@@ -14,6 +15,13 @@ const DEFAULT_FILE_SYSTEM: &str = "ext4";
 const NOTHING_FOUND: i32 = 2;
 /// The exit code of `fsck` when it has left errors in the file system.
 const ERRORS_LEFT: i32 = 4;
+/// The flags that a bind mount keeps from its source, and their options.
+const RESTRICTIONS: [(StatVfsMountFlags, &str); 4] = [
+    (StatVfsMountFlags::RDONLY, "ro"),
+    (StatVfsMountFlags::NOSUID, "nosuid"),
+    (StatVfsMountFlags::NODEV, "nodev"),
+    (StatVfsMountFlags::NOEXEC, "noexec"),
+];
 
 /// Serializes formatting, so that two pods sharing a volume cannot both format it.
 static FORMATTING: Mutex<()> = Mutex::new(());
@@ -28,7 +36,11 @@ pub(super) fn mount(
     at: &Path,
 ) -> io::Result<()> {
     if device.is_dir() {
-        let options: Vec<String> = options.iter().cloned().chain(["bind".to_owned()]).collect();
+        // Any option replaces all flags of the source, so its restrictions must be repeated.
+        let flags = statvfs(device)?.f_flag;
+        let kept = RESTRICTIONS.iter().filter(|(flag, _)| flags.contains(*flag)).map(|(_, name)| *name);
+        let options: Vec<String> =
+            options.iter().cloned().chain(kept.chain(["bind"]).map(str::to_owned)).collect();
         return run_command(&mut mount_command("none", &options, device, at));
     }
     if may_format {
@@ -128,5 +140,20 @@ mod tests {
         let row = std::fs::read_to_string(at.join("row"));
         unmount();
         assert_eq!(row.unwrap(), "data");
+    }
+
+    #[test]
+    fn mount_options_keep_the_restrictions_of_a_directory() {
+        use rustix::mount::{MountFlags, UnmountFlags, unmount};
+        let (source, at) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        if rustix::mount::mount("tmpfs", source.path(), "tmpfs", MountFlags::NOSUID, Some(c"")).is_err() {
+            return test_support::skip("root");
+        }
+        mount(source.path(), None, &["noexec".to_owned()], false, at.path()).unwrap();
+        let flags = statvfs(at.path()).unwrap().f_flag;
+        for dir in [&at, &source] {
+            unmount(dir.path(), UnmountFlags::DETACH).unwrap();
+        }
+        assert!(flags.contains(StatVfsMountFlags::NOSUID | StatVfsMountFlags::NOEXEC));
     }
 }
