@@ -482,6 +482,8 @@ pub fn set_up(
     if let Some(parent) = at.parent() {
         fs::create_dir_all(parent).map_err(io)?;
     }
+    // An empty mount point remains if the volume had mount options before.
+    super::ignore_missing(fs::remove_dir(at)).map_err(io)?;
     symlink(target, at).map_err(io)
 }
 
@@ -696,5 +698,9 @@ mod tests {
         let at = dir.path().join("pod/data");
         set_up(&kernel, &at, &found, None).unwrap();
         assert!(kernel.is_mount_point(&at).unwrap());
+        // The options are removed, and the machine reboots.
+        let plain = Source::Directory { path: dir.path().to_owned(), size_bytes: None };
+        set_up(&Fake::default(), &at, &plain, None).unwrap();
+        assert!(at.is_symlink());
     }
 }
