@@ -284,11 +284,14 @@ fn is_settled(kernel: &dyn Kernel, at: &Path) -> bool {
 /// withdraws the node's report that the volume's data is missing.
 fn unlink_if_stale(kernel: &dyn Kernel, at: &Path, ours: &Path) -> bool {
     let is_stale = fs::read_link(at).is_ok_and(|to| {
+        // CSI mounts do not survive a reboot, and a new mount is not proof that publishing succeeded. Do not
+        // read attributes: an unreachable file server would block the refresh of the pod's tokens.
+        if csi::layout::is_csi_path(&to) {
+            return matches!(kernel.is_mount_point(&to), Ok(false));
+        }
         // An error from a file server may be transient, and must not repeat the setup under a running pod.
         matches!(to.try_exists(), Ok(false))
             || to.starts_with(ours) && (!to.exists() || kubelet_layout::has_vanished(kernel, at))
-            // CSI mounts do not survive a reboot, and a new mount is not proof that publishing succeeded.
-            || csi::layout::is_csi_path(&to) && matches!(kernel.is_mount_point(&to), Ok(false))
     });
     if is_stale {
         // On failure, the pod's next mount attempt retries the removal.
@@ -641,6 +644,8 @@ mod tests {
         fs::create_dir_all(&path).unwrap();
         kernel.mount_tmpfs(&path, crate::sys::kernel::Tmpfs::default()).unwrap();
         set_up(&kernel, &at, &Source::Directory { path, size_bytes: None }, None).unwrap();
+        // Only the kernel's knowledge of the mount is used.
+        fs::remove_dir(fs::read_link(&at).unwrap()).unwrap();
         assert!(!unlink_if_stale(&kernel, &at, Path::new("/volumes")));
         assert!(unlink_if_stale(&rebooted, &at, Path::new("/volumes")));
         assert!(!is_settled(&kernel, &at), "the driver's mount alone does not complete the setup");
