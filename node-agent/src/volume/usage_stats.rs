@@ -49,9 +49,9 @@ impl StatsCollector {
         let mut begun = Vec::new();
         for pod in pods {
             for volume in spec::of(pod).volumes.iter().flatten() {
-                let Some(claim) = volumes::claim_of(pod, volume) else { continue };
+                let claim = volumes::claim_of(pod, volume);
                 let place = super::path(&options.pod_dir(spec::uid(pod)), volume);
-                if !self.claims.contains_key(&place) {
+                if (claim.is_some() || volume.nfs.is_some()) && !self.claims.contains_key(&place) {
                     let at = place.clone();
                     begun.push((pod, volume, claim, place, tokio::task::spawn_blocking(move || read(&at))));
                 }
@@ -63,7 +63,7 @@ impl StatsCollector {
                 Ok(Ok(Some((bytes, inodes)))) => {
                     let usage = Usage {
                         volume: volume.name.clone(),
-                        claim: Some(claim),
+                        claim,
                         is_ephemeral_storage: false,
                         bytes,
                         inodes,
@@ -143,7 +143,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let options = Options { root_dir: dir.path().to_owned(), ..Options::default() };
         let claim = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
-        let volumes = [claim("data"), claim("late"), json!({"name": "scratch", "emptyDir": {}})];
+        let share = json!({"name": "share", "nfs": {"server": "server", "path": "/"}});
+        let volumes = [claim("data"), claim("late"), share, json!({"name": "scratch", "emptyDir": {}})];
         let pod = json!({"metadata": {"uid": "u"}, "spec": {"containers": [], "volumes": volumes}});
         let pod: Pod = serde_json::from_value(pod).unwrap();
         for volume in spec::of(&pod).volumes.iter().flatten().filter(|volume| volume.name != "late") {
@@ -151,7 +152,8 @@ mod tests {
         }
         let mut usages = Usages::new();
         StatsCollector::default().add(&options, &[Arc::new(pod)], &mut usages).await;
-        let [usage, scratch] = &usages["u"][..] else { panic!("{usages:?}") };
+        let [usage, share, scratch] = &usages["u"][..] else { panic!("{usages:?}") };
+        assert_eq!((share.volume.as_str(), share.claim.as_deref()), ("share", None));
         assert_eq!((scratch.is_ephemeral_storage, scratch.inodes[2]), (true, 1));
         assert!(
             usage.claim.as_deref() == Some("data") && usage.bytes[1] >= usage.bytes[0].max(1),
