@@ -60,6 +60,8 @@ pub enum Work {
         files: Payload,
         /// Where the files are stored.
         medium: Medium,
+        /// The top-level directories of `files` that another volume is mounted on.
+        covered: Vec<String>,
     },
     /// An emptyDir volume.
     Empty {
@@ -117,7 +119,9 @@ pub fn plan_setup(inputs: &payload::Inputs<'_>, volume: &Volume) -> Result<Work,
             (None, Some(_)) => Medium::MemoryIfNew,
             (None, None) => Medium::Memory,
         };
-        return Ok(Work::Files { files: files.map_err(failed)?, medium });
+        let files = files.map_err(failed)?;
+        let covered = mounts::covered(inputs.facts.pod, &volume.name, &files);
+        return Ok(Work::Files { files, medium, covered });
     }
     if let Some(empty) = &volume.empty_dir {
         return Ok(match empty.medium.as_deref().unwrap_or("") {
@@ -290,7 +294,7 @@ fn set_up_one(
 ) -> Result<(), Error> {
     let io = |e| Error::File(at.to_owned(), e);
     match work {
-        Work::Files { files, medium } => {
+        Work::Files { files, medium, covered } => {
             create_dir(at, 0o755).map_err(io)?;
             let in_memory = match medium {
                 Medium::Disk => false,
@@ -299,6 +303,10 @@ fn set_up_one(
             };
             if in_memory && !kernel.is_mount_point(at).map_err(io)? {
                 kernel.mount_tmpfs(at, Tmpfs { mode: 0o755, ..Tmpfs::default() }).map_err(io)?;
+            }
+            // An update replaces the directory behind a symlink, which would detach a mount on it.
+            for name in covered.iter().filter(|_| !atomic::is_written(at)) {
+                create_dir(&at.join(name), 0o755).map_err(io)?;
             }
             let share = || group.map_or(Ok(()), |group| kernel.own_by_group(at, group, true));
             atomic::write(at, files, now, share).map(drop).map_err(io)
@@ -501,7 +509,8 @@ mod tests {
     fn a_tmpfs_never_hides_the_files_of_an_earlier_version() {
         let (dir, kernel) = (tempfile::tempdir().unwrap(), Fake::default());
         let is_mounted = |name: &str, medium| {
-            let (at, work) = (dir.path().join(name), Work::Files { files: Payload::new(), medium });
+            let (at, work) =
+                (dir.path().join(name), Work::Files { files: Payload::new(), medium, covered: Vec::new() });
             set_up_one(&kernel, &at, &work, (None, None), Timestamp::UNIX_EPOCH).unwrap();
             kernel.is_mount_point(&at).unwrap()
         };
@@ -530,5 +539,23 @@ mod tests {
             with_warnings(Box::pin(tokio::time::sleep(time)), || count.set(count.get() + 1)).await;
             assert_eq!(count.get(), expected, "{seconds}");
         }
+    }
+
+    #[test]
+    fn a_mount_on_a_projected_directory_gets_a_permanent_mount_point() {
+        let mounts = ["/etc/app/", "/etc/app/certs", "/etc/app/key", "/conf"].into_iter().enumerate();
+        let mounts: Vec<_> =
+            mounts.map(|(at, path)| json!({"name": at.to_string(), "mountPath": path})).collect();
+        let pod = json!({"spec": {"containers": [{"name": "c", "volumeMounts": mounts}]}});
+        let file = payload::File { data: Vec::new(), mode: 0o644, owner: None };
+        let files: Payload = ["certs/ca", "conf/a", "key"].map(|path| (path.to_owned(), file.clone())).into();
+        let covered = mounts::covered(&serde_json::from_value(pod).unwrap(), "0", &files);
+        let (dir, work) =
+            (tempfile::tempdir().unwrap(), Work::Files { files, medium: Medium::Disk, covered });
+        set_up_one(&Fake::default(), dir.path(), &work, (None, None), Timestamp::UNIX_EPOCH).unwrap();
+        assert_eq!(
+            ["certs", "conf", "key"].map(|name| dir.path().join(name).is_symlink()),
+            [false, true, true]
+        );
     }
 }

@@ -3,7 +3,7 @@
 //! Maps host paths to container paths.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     os::fd::{AsFd, OwnedFd},
     path::{Path, PathBuf},
@@ -15,7 +15,11 @@ use rustix::{
     io::Errno,
 };
 
-use super::{csi, kubelet_layout, payload::normalize_relative, persistent};
+use super::{
+    csi, kubelet_layout,
+    payload::{Payload, normalize_relative},
+    persistent,
+};
 use crate::{
     budget::{Budget, Exceeded},
     cri::v1,
@@ -89,6 +93,26 @@ pub fn of(
 /// Charges the directories of a path. The agent creates them, so no limit of the pod applies to them.
 fn charge(budget: &Budget, path: &Path) -> Result<(), Exceeded> {
     budget.spend(path.components().count() * limits::DIRECTORY_BYTES)
+}
+
+/// Returns the top-level directories in a volume's `files` that a container mounts another volume on.
+pub(super) fn covered(pod: &Pod, volume: &str, files: &Payload) -> Vec<String> {
+    let directories: BTreeSet<&str> = files.keys().filter_map(|path| Some(path.split_once('/')?.0)).collect();
+    let mut found = Vec::new();
+    for (_, container) in spec::containers(pod) {
+        let mounts = || container.volume_mounts.iter().flatten();
+        let is_whole = |mount: &&VolumeMount| {
+            let parts = [&mount.sub_path, &mount.sub_path_expr];
+            mount.name == volume && parts.into_iter().flatten().all(String::is_empty)
+        };
+        let roots: BTreeSet<&Path> =
+            mounts().filter(is_whole).map(|mount| Path::new(&mount.mount_path)).collect();
+        let paths = mounts().map(|mount| Path::new(&mount.mount_path));
+        let nested = paths.filter(|path| path.parent().is_some_and(|parent| roots.contains(parent)));
+        let names = nested.filter_map(|path| path.file_name()?.to_str());
+        found.extend(names.filter(|name| directories.contains(name)).map(str::to_owned));
+    }
+    found
 }
 
 /// Creates nested mount points inside an agent-generated volume. The runtime cannot create them because it
