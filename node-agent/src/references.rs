@@ -271,6 +271,14 @@ fn pin<K>(
 }
 
 impl PodReferences {
+    /// Takes over the immutable objects that the pod has read before its references changed.
+    #[must_use]
+    pub fn replacing(self, earlier: &Self) -> Self {
+        self.maps.lock().clone_from(&earlier.maps.lock());
+        self.secrets.lock().clone_from(&earlier.secrets.lock());
+        self
+    }
+
     /// Waits for the initial sync of all referenced objects. Fails on timeout.
     pub async fn synced(&self) -> Result<(), env::Error> {
         let all = async {
@@ -422,5 +430,6 @@ mod tests {
         client.namespaced::<ConfigMap>("ns").delete("map").await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert!(has_map(&first) && !has_map(&references.hold(&pod, &Arc::default())));
+        assert!(has_map(&references.hold(&pod, &Arc::default()).replacing(&first)));
     }
 }

@@ -272,9 +272,11 @@ impl Worker {
                         pull.cancel();
                     }
                 }
-                if self.hold.is_some() && references::of(&pod) != references::of(&self.pod) {
-                    self.hold =
-                        Some(Arc::new(self.shared.references.hold(&pod, &self.signals.sources_changed)));
+                if let Some(earlier) = &self.hold
+                    && references::of(&pod) != references::of(&self.pod)
+                {
+                    let hold = self.shared.references.hold(&pod, &self.signals.sources_changed);
+                    self.hold = Some(Arc::new(hold.replacing(earlier)));
                 }
                 self.shared.reporter.observed(&self.uid, &pod);
                 self.wanted = pod;
