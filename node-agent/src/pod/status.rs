@@ -176,7 +176,7 @@ fn terminate_waiting(
 pub(super) fn may_still_run(Context { observed, memory, .. }: Context<'_>) -> bool {
     let mut live = observed.sandboxes.iter().filter(|s| !memory.has_stopped(&s.id));
     observed.running().next().is_some()
-        || memory.busy.iter().any(|key| matches!(key, Key::Start(_)))
+        || memory.is_starting_any()
         || live.any(|s| observed.containers.iter().any(|c| c.state == State::Created && c.sandbox_id == s.id))
 }
 

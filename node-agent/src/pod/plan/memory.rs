@@ -156,6 +156,11 @@ impl Memory {
         self.busy.contains(&Key::Start(name.to_owned()))
     }
 
+    /// Whether any container is being started.
+    pub fn is_starting_any(&self) -> bool {
+        self.busy.iter().any(|key| matches!(key, Key::Start(_)))
+    }
+
     /// Applies a change of the pod. Returns the names of the containers whose image was replaced.
     pub fn update(&mut self, old: &Pod, new: &Pod, now: Timestamp) -> Vec<String> {
         let is_added = spec::needed_volumes(new).len() > spec::needed_volumes(old).len();

@@ -46,7 +46,8 @@ fn replace_sandbox(context: Context<'_>, plan: &mut Plan) {
     if observed.running().next().is_some() {
         return;
     }
-    if plan.stop_sandboxes(context) && memory.volumes.are_ready {
+    // A start in the old sandbox would count as progress in the new one, whose init containers have not run.
+    if plan.stop_sandboxes(context) && memory.volumes.are_ready && !memory.is_starting_any() {
         let attempt = observed.sandboxes.first().map_or(0, |s| s.attempt + 1);
         if plan.act(context, Action::CreateSandbox { attempt }) && attempt > 0 {
             let message = "Pod sandbox changed, it will be killed and re-created.";

@@ -213,3 +213,13 @@ fn an_eviction_that_takes_too_long_is_reported_once() {
         }
     }
 }
+
+#[test]
+fn a_new_sandbox_waits_for_the_starts_in_the_old_one() {
+    let (pod, mut memory) = (pod_of("Always", "i1 a b"), ready());
+    let observed = observe(&pod, false, "i1=0 a=137");
+    memory.done.insert(Key::StopSandbox("s".into()));
+    assert_eq!(names(&decide(&pod, &observed, &memory)), ["sandbox 1"]);
+    memory.busy.insert(Key::Start("b".into()));
+    assert!(names(&decide(&pod, &observed, &memory)).is_empty());
+}
