@@ -29,6 +29,10 @@ pub(super) fn start(context: Context<'_>, plan: &mut Plan) {
                 regular_containers(context, plan, &id);
             }
             resize(context, plan, id);
+            // No replacement can start without the volumes, so leave the running containers as they are.
+            if !memory.volumes.are_ready {
+                plan.actions.retain(|action| !matches!(action, Action::Kill { .. } | Action::Resize { .. }));
+            }
         }
     }
 }

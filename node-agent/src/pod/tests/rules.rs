@@ -223,3 +223,12 @@ fn a_new_sandbox_waits_for_the_starts_in_the_old_one() {
     memory.busy.insert(Key::Start("b".into()));
     assert!(names(&decide(&pod, &observed, &memory)).is_empty());
 }
+
+#[test]
+fn a_container_is_not_stopped_for_a_restart_while_its_volumes_are_missing() {
+    let pod = pod_of("Always", "a");
+    let mut observed = observe(&pod, true, "a");
+    observed.containers[0].hash = "other".into();
+    assert_eq!(names(&decide(&pod, &observed, &Memory::default())), ["mount"]);
+    assert_eq!(names(&decide(&pod, &observed, &ready())), ["kill a 30"]);
+}
