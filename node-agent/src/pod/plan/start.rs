@@ -80,6 +80,10 @@ fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
         let ids = observed.containers.iter().filter(stays).map(|c| c.id.clone()).collect();
         plan.resizes = ids;
         plan.resizing = true;
+        // A start in progress still uses the old limits.
+        if memory.is_starting_any() {
+            return;
+        }
     } else if plan.resizes.is_empty() && !memory.resize.pod_limits_due {
         return;
     }

@@ -232,3 +232,12 @@ fn a_container_is_not_stopped_for_a_restart_while_its_volumes_are_missing() {
     assert_eq!(names(&decide(&pod, &observed, &Memory::default())), ["mount"]);
     assert_eq!(names(&decide(&pod, &observed, &ready())), ["kill a 30"]);
 }
+
+#[test]
+fn a_pod_level_resize_waits_for_a_container_that_is_starting() {
+    let pod = pod(json!({"resources": {"limits": {"cpu": "1"}}, "containers": [{"name": "a"}]}));
+    let mut memory = ready();
+    assert_eq!(names(&decide(&pod, &observe(&pod, true, "a"), &memory)), ["resize a-0"]);
+    memory.busy.insert(Key::Start("a".into()));
+    assert!(names(&decide(&pod, &observe(&pod, true, ""), &memory)).is_empty());
+}
