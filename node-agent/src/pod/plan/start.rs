@@ -1,7 +1,7 @@
 //! Plans the actions that start a pod and keep it running.
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod};
+use k8s_openapi::api::core::v1::{Container as ContainerSpec, PodStatus};
 
 use super::{Action, Context, Event, Key, Plan, Reason, StartFailure, reason::Step, restart, stop};
 use crate::{
@@ -93,7 +93,7 @@ fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
 /// Starts ephemeral containers, even during initialization. They are never restarted.
 fn ephemeral_containers(context: Context<'_>, plan: &mut Plan, sandbox_id: &str) {
     let Context { pod, observed, .. } = context;
-    let known = &spec::status(pod).ephemeral_container_statuses;
+    let known = &context.last.ephemeral_container_statuses;
     let has_run = |name: &str| {
         observed.newest(name).is_some()
             || known.iter().flatten().any(|s| s.name == name && s.container_id.is_some())
@@ -322,7 +322,7 @@ fn plan_start(
     if earlier.any(|(_, c)| plan.is_under_way(memory, &Key::Start(c.name.clone()))) {
         return;
     }
-    let restarts = next_restarts(pod, role, name, seen);
+    let restarts = next_restarts(context.last, role, name, seen);
     // A `RestartAllContainers` rule does not restart ephemeral containers.
     let round = if role == Role::Ephemeral { 0 } else { plan.round };
     let (name, sandbox_id) = (name.clone(), sandbox_id.to_owned());
@@ -385,11 +385,10 @@ fn enter_backoff(context: Context<'_>, plan: &mut Plan, name: &str, reason: Reas
 }
 
 /// Returns the next instance's restart count, based on the runtime's state or else the pod status.
-fn next_restarts(pod: &Pod, role: Role, name: &str, seen: Option<&Container>) -> u32 {
+fn next_restarts(status: &PodStatus, role: Role, name: &str, seen: Option<&Container>) -> u32 {
     if let Some(seen) = seen {
         return seen.restarts + 1;
     }
-    let status = spec::status(pod);
     let known = match role {
         Role::Init | Role::Sidecar => &status.init_container_statuses,
         Role::Regular => &status.container_statuses,

@@ -241,3 +241,13 @@ fn a_pod_level_resize_waits_for_a_container_that_is_starting() {
     memory.busy.insert(Key::Start("a".into()));
     assert!(names(&decide(&pod, &observe(&pod, true, ""), &memory)).is_empty());
 }
+
+#[test]
+fn the_restart_count_survives_a_removal_without_a_status_in_the_api() {
+    let row = json!({"name": "a", "containerID": "x://y", "restartCount": 4, "state": {"running": {}}});
+    let last: PodStatus = serde_json::from_value(json!({"containerStatuses": [row]})).unwrap();
+    let (pod, memory) = (pod_of("Always", "a"), ready());
+    let observed = observe(&pod, true, "");
+    let plan = plan(Context { pod: &pod, observed: &observed, memory: &memory, last: &last, now: NOW });
+    assert_eq!(names(&plan), ["start a 5"]);
+}
