@@ -172,8 +172,7 @@ pub fn may_restart_all(pod: &Pod) -> bool {
 /// Seconds a container gets between its stop signal and SIGKILL.
 pub fn grace_s(pod: &Pod) -> i64 {
     let requested = pod.metadata.deletion_timestamp.as_ref().and(pod.metadata.deletion_grace_period_seconds);
-    let grace = requested.or(of(pod).termination_grace_period_seconds).unwrap_or(limits::GRACE_S_DEFAULT);
-    grace.max(limits::GRACE_S_MIN)
+    requested.or(of(pod).termination_grace_period_seconds).unwrap_or(limits::GRACE_S_DEFAULT).max(0)
 }
 
 /// The value of a resource, if it is set.

@@ -21,7 +21,8 @@ pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
     }
     let forced = memory.is_force_deleted.then_some(limits::GRACE_S_MIN);
     let hurry = forced.or_else(|| memory.stopped.as_ref()?.grace_s);
-    let grace_s = hurry.map_or_else(|| spec::grace_s(pod), |hurry| hurry.min(spec::grace_s(pod)));
+    let own_s = spec::grace_s(pod).max(limits::GRACE_S_MIN);
+    let grace_s = hurry.map_or(own_s, |hurry| hurry.min(own_s));
     for container in observed.running() {
         kill(context, plan, container, grace_s, format!("Stopping container {}", container.name));
     }

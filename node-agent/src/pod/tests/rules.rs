@@ -251,3 +251,13 @@ fn the_restart_count_survives_a_removal_without_a_status_in_the_api() {
     let plan = plan(Context { pod: &pod, observed: &observed, memory: &memory, last: &last, now: NOW });
     assert_eq!(names(&plan), ["start a 5"]);
 }
+
+#[test]
+fn only_a_stopping_pod_has_a_minimum_grace_period() {
+    let pod = pod(json!({"terminationGracePeriodSeconds": 0, "containers": [{"name": "a"}]}));
+    for (is_stopping, expected) in [(false, "kill a 0"), (true, "kill a 1")] {
+        let mut memory = Memory { is_stopping, ..ready() };
+        memory.health.entry("a-0".into()).or_default().liveness_failed = true;
+        assert_eq!(names(&decide(&pod, &observe(&pod, true, "a"), &memory)), [expected]);
+    }
+}
