@@ -103,7 +103,7 @@ impl Fake {
         self.state.lock().execs.insert(container.to_owned(), code);
     }
 
-    /// Makes the next `times` invocations of `call` fail.
+    /// Makes the next `times` invocations of `call` fail. `call` is a name, or an entry of `calls`.
     pub fn refuse(&self, call: &'static str, times: u32, error: Error) {
         self.state.lock().refuse.insert(call, (times, error));
     }
@@ -154,8 +154,10 @@ impl Fake {
         if let Some(hook) = &state.hook {
             hook(call);
         }
-        state.calls.push(format!("{call} {subject}"));
-        if let Some((times, error)) = state.refuse.get_mut(call)
+        let line = format!("{call} {subject}");
+        state.calls.push(line.clone());
+        let key = if state.refuse.contains_key(line.as_str()) { line.as_str() } else { call };
+        if let Some((times, error)) = state.refuse.get_mut(key)
             && *times > 0
         {
             *times -= 1;

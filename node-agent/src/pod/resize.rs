@@ -133,12 +133,18 @@ pub type Applied = BTreeMap<String, ResourceRequirements>;
 
 impl Resize {
     /// Applies the resize, ordering the updates so that the pod's limits always cover its containers' limits.
-    pub async fn run(self) -> Result<Applied, Error> {
+    /// Returns the updates that took effect, also after a failure.
+    pub async fn run(self) -> (Applied, Result<(), Error>) {
+        let mut applied = Applied::new();
+        let outcome = self.apply(&mut applied).await;
+        (applied, outcome)
+    }
+
+    async fn apply(&self, applied: &mut Applied) -> Result<(), Error> {
         self.check_memory().await?;
         let (before, after) =
             (cgroup::of_pod(&self.shared, &self.before()), cgroup::of_pod(&self.shared, &self.pod));
         self.limit_pod(max_limits(&before, &after)).await?;
-        let mut applied = Applied::new();
         let mut containers: Vec<_> = self
             .containers
             .iter()
@@ -156,7 +162,7 @@ impl Resize {
         }
         self.limit_pod(after).await?;
         applied.extend(spec::of(&self.pod).resources.clone().map(|own| (POD_LEVEL.to_owned(), own)));
-        Ok(applied)
+        Ok(())
     }
 
     /// Returns the pod with its currently applied resources.

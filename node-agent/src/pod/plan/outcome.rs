@@ -34,7 +34,7 @@ pub(in crate::pod) enum Outcome {
     /// A container was stopped.
     Killed(cri::Result<()>),
     /// Limits were changed.
-    Resized(Result<Applied, resize::Error>),
+    Resized(Applied, Result<(), resize::Error>),
     /// A dead container or sandbox was removed.
     Removed(cri::Result<()>),
     /// The pod's files were removed on a best-effort basis.
@@ -90,7 +90,7 @@ impl Memory {
                 (limits::RUNTIME_RETRY, None)
             }
             Outcome::TornDown(Err(why)) => (limits::SETUP_RETRY, not_killed(chain(why))),
-            Outcome::Resized(Err(_)) | Outcome::OverAttachmentLimit(_) => (limits::SETUP_RETRY, None),
+            Outcome::Resized(_, Err(_)) | Outcome::OverAttachmentLimit(_) => (limits::SETUP_RETRY, None),
             // After a success too, because the watch takes a moment to report the removal.
             Outcome::Deleted(_) => (limits::DELETE_RETRY, None),
             Outcome::Started(name, outcome) => {
@@ -108,7 +108,7 @@ impl Memory {
             Outcome::Sandbox(Ok(()))
             | Outcome::Killed(Ok(()))
             | Outcome::Removed(Ok(()))
-            | Outcome::Resized(Ok(_)) => {
+            | Outcome::Resized(_, Ok(())) => {
                 self.due.clear(&key);
                 return None;
             }

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 use super::{Node, is_ready, restarts, row};
+use crate::cri::{Error, Kind};
 
 fn sized(cpu: &str, memory: &str) -> Value {
     json!({"limits": {"cpu": cpu, "memory": memory}, "requests": {"cpu": cpu, "memory": memory}})
@@ -163,4 +164,20 @@ async fn the_memory_limit_of_a_pod_is_not_lowered_below_its_usage() {
         node.runtime.script_pod_memory(50 << 20);
         node.wait_until("the limit is lowered", || lowered() > 0).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resize_that_failed_halfway_can_be_reverted() {
+    let spec = |cpu: &str, memory: &str| {
+        json!({"containers": [{"name": "web", "image": "web:1", "resources": sized(cpu, "1Mi")},
+            {"name": "side", "image": "side:1", "resources": sized("100m", memory)}]})
+    };
+    let node = Node::start().await;
+    node.create(spec("100m", "1Mi")).await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.runtime.refuse("update_container side 10000 2097152", u32::MAX, Error::new(Kind::Failed, "refused"));
+    node.merge(json!({"spec": spec("300m", "2Mi")})).await;
+    node.wait_for_event("ResizeError", "refused").await;
+    node.merge(json!({"spec": spec("100m", "1Mi")})).await;
+    node.wait_until("the limit is restored", || node.count("update_container web 10000 1048576") > 0).await;
 }

@@ -97,7 +97,10 @@ impl Worker {
                     observed.containers.iter().filter(|c| ids.contains(&c.id)).cloned().collect();
                 let pod_level = self.memory.resize.pod_level.clone();
                 let resize = resize::Resize { shared, pod, pod_level, sandbox_id, containers };
-                self.tasks.running.spawn(async move { Outcome::Resized(resize.run().await) })
+                self.tasks.running.spawn(async move {
+                    let (applied, outcome) = resize.run().await;
+                    Outcome::Resized(applied, outcome)
+                })
             }
             Action::RemoveContainer { id, name, restarts } => {
                 self.tasks.running.spawn(effects::remove_container(shared, pod, id, name, restarts))
@@ -134,7 +137,7 @@ impl Worker {
                 );
                 self.reject("VolumeAttachmentLimitExceeded", &why);
             }
-            Outcome::Resized(outcome) => self.on_resize_result(outcome),
+            Outcome::Resized(applied, outcome) => self.on_resize_result(applied, outcome),
             Outcome::Started(name, outcome) => {
                 self.tasks.pulls.remove(&name);
                 if let Err(start::Failure { reason, message, .. }) = outcome {

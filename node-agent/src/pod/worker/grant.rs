@@ -248,10 +248,10 @@ impl Worker {
         }
     }
 
-    pub(super) fn on_resize_result(&mut self, outcome: Result<Applied, resize::Error>) {
+    pub(super) fn on_resize_result(&mut self, applied: Applied, outcome: Result<(), resize::Error>) {
+        self.record.applied.extend(applied);
         match outcome {
-            Ok(applied) => {
-                self.record.applied.extend(applied);
+            Ok(()) => {
                 self.record.pod_limits_due = self.memory.resize.pod_limits_due;
                 self.memory.resize.pod_level = self.record.applied.get(POD_LEVEL).cloned();
                 self.save();
@@ -259,6 +259,7 @@ impl Worker {
                 self.events().normal("ResizeCompleted", resize::summary(&self.pod, "completed", None));
             }
             Err(error) => {
+                self.save();
                 let why = client::error::chain(&error);
                 self.memory.resize.pod_limits_due = self.record.pod_limits_due;
                 if self.memory.resize.error.as_ref() != Some(&why) {
