@@ -25,7 +25,7 @@ pub enum Path {
     Exact(String),
     /// Matches a prefix of whole segments: `/a` matches `/a/b`, but not `/ab`.
     Prefix(String),
-    /// Matches a string prefix, as in nginx: `/a` also matches `/ab`.
+    /// Matches a string prefix: `/a` also matches `/ab`.
     Start(String),
     /// A regular expression.
     Pattern {

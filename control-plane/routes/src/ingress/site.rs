@@ -137,7 +137,7 @@ impl Site {
                 let shares = Shares::one(self.target(&path.backend, backends));
                 let is_pattern =
                     self.settings.is_pattern || has_patterns && path.path_type == "ImplementationSpecific";
-                let rule = match read_path(path, text, is_pattern, budget) {
+                let rule = match read_path(path, text, is_pattern, &behavior, budget) {
                     Ok(_) if text.starts_with(ACME_CHALLENGES) => {
                         Rule::new(&self.owner, challenge_path(path, text), shares, &challenges)
                     }
@@ -336,6 +336,7 @@ fn read_path(
     path: &HTTPIngressPath,
     text: &str,
     is_pattern: bool,
+    behavior: &Behavior,
     budget: &mut Budget<'_>,
 ) -> Result<Path, &'static str> {
     match (path.path_type.as_str(), is_pattern) {
@@ -343,16 +344,16 @@ fn read_path(
         (_, true) => {
             Ok(Path::Pattern { regex: budget.compile(&format!("(?i)^(?:{text})"))?, length: text.len() })
         }
+        // Access controls for `/admin` also cover `/admin.php`, which could otherwise reach an open rule.
+        ("ImplementationSpecific", false) if !behavior.access.is_open() || behavior.refusal.is_some() => {
+            Ok(Path::start(text))
+        }
         (_, false) => Ok(literal_path(path, text)),
     }
 }
 
 fn literal_path(path: &HTTPIngressPath, text: &str) -> Path {
-    match path.path_type.as_str() {
-        "Exact" => Path::exact(text),
-        "ImplementationSpecific" => Path::start(text),
-        _ => Path::prefix(text),
-    }
+    if path.path_type == "Exact" { Path::exact(text) } else { Path::prefix(text) }
 }
 
 /// Returns the matcher for an ACME challenge path. It is never a regex, which could match other paths. A

@@ -385,11 +385,16 @@ fn a_challenge_regex_matches_all_challenges_and_nothing_else() {
 }
 
 #[test]
-fn a_path_of_no_standard_type_is_compared_by_characters() {
-    let path = |path, service| json!({"path": path, "pathType": "ImplementationSpecific", "backend": backend(service, json!({"number": 80}))});
-    let rules = json!([{"http": {"paths": [path("/loose", "a"), path("/dir/", "b")]}}]);
-    let plan = plan(&[object("site", json!({"ingressClassName": "kontiki", "rules": rules}))]);
-    assert_eq!(["/loosely", "/dir", "/dirty"].map(|url| get(&plan, 80, url)), ["a", "b", "404"]);
+fn a_path_of_no_standard_type_is_a_string_prefix_only_with_access_controls() {
+    let paths = [("/loose", "ImplementationSpecific", "a", 80), ("/dir/", "ImplementationSpecific", "b", 80)];
+    for (annotation, expect) in [
+        (("proxy-body-size", "1m"), ["a", "404", "b", "404"]),
+        (("allowlist-source-range", "10.0.0.0/8"), ["a", "a", "b", "404"]),
+    ] {
+        let plan = plan(&[with_spec("site", rules(&paths), &[annotation])]);
+        let urls = ["a.io/loose/x", "a.io/loosely", "a.io/dir", "a.io/dirty"];
+        assert_eq!(urls.map(|url| get(&plan, 80, url)), expect, "{annotation:?}");
+    }
 }
 
 #[test]
