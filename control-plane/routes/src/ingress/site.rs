@@ -342,7 +342,8 @@ fn read_path(
     match (path.path_type.as_str(), is_pattern) {
         ("Exact", _) => Ok(Path::exact(text)),
         (_, true) => {
-            Ok(Path::Pattern { regex: budget.compile(&format!("(?i)^(?:{text})"))?, length: text.len() })
+            let regex = budget.compile(&format!("(?i)^(?:{})", with_escapes(text)))?;
+            Ok(Path::Pattern { regex, length: text.len() })
         }
         // Access controls for `/admin` also cover `/admin.php`, which could otherwise reach an open rule.
         ("ImplementationSpecific", false) if !behavior.access.is_open() || behavior.refusal.is_some() => {
@@ -350,6 +351,27 @@ fn read_path(
         }
         (_, false) => Ok(literal_path(path, text)),
     }
+}
+
+/// Percent-encodes a regex's spaces and non-ASCII characters outside character classes, because it is
+/// matched against normalized paths.
+fn with_escapes(regex: &str) -> String {
+    let (mut text, mut class_depth, mut is_quoted) = (String::new(), 0_usize, false);
+    for character in regex.chars() {
+        match character {
+            '[' if !is_quoted => class_depth += 1,
+            ']' if !is_quoted => class_depth = class_depth.saturating_sub(1),
+            _ => {}
+        }
+        if class_depth == 0 && (character == ' ' || !character.is_ascii()) {
+            text.truncate(text.len() - usize::from(is_quoted));
+            text.extend(["(?:", api::percent::encode(&character.to_string()).as_str(), ")"]);
+        } else {
+            text.push(character);
+        }
+        is_quoted = !is_quoted && character == '\\';
+    }
+    text
 }
 
 fn literal_path(path: &HTTPIngressPath, text: &str) -> Path {

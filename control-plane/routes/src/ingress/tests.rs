@@ -706,3 +706,17 @@ fn a_canary_may_repeat_the_aliases_of_its_primary() {
     let plan = plan(&[site("canary", "a.io/", "b", &canary), site("main", "a.io/", "a", &[alias])]);
     assert_eq!((get(&plan, 80, "b.io/"), plan.faults.len()), ("b".into(), 0));
 }
+
+#[test]
+fn a_regex_matches_characters_that_clients_encode() {
+    for (path, request) in [
+        ("/bücher(/|$)(.*)", "/b%C3%BCcher/1"),
+        ("/café?$", "/caf"),
+        ("/my docs", "/my%20docs"),
+        (r"/my\ docs", "/my%20docs"),
+        ("/[^ ]+ x", "/20%20x"),
+    ] {
+        let plan = plan(&[site("site", &format!("a.io{path}"), "a", &[("use-regex", "true")])]);
+        assert_eq!(get(&plan, 80, &format!("a.io{request}")), "a", "{path}");
+    }
+}
