@@ -203,12 +203,27 @@ fn certificates(sites: &[Site]) -> HashMap<String, Identity> {
     by_host
 }
 
-/// Returns the hosts of the Ingresses that have `spec.tls`. Other hosts are not redirected to HTTPS merely
-/// because another Ingress's certificate covers them.
+/// Returns the hosts of the Ingresses that have `spec.tls`, and the hosts in their namespaces that their
+/// wildcard rules cover. Other hosts are not redirected to HTTPS merely because a certificate covers them.
 fn tls_hosts(sites: &[Site]) -> BTreeSet<String> {
     let has_tls =
-        |site: &&Site| site.ingress.spec.iter().flat_map(|spec| &spec.tls).any(|tls| !tls.is_empty());
-    sites.iter().filter(has_tls).flat_map(|site| &site.entries).map(|entry| entry.host.clone()).collect()
+        |site: &Site| site.ingress.spec.iter().flat_map(|spec| &spec.tls).any(|tls| !tls.is_empty());
+    let mut wildcards = HashSet::new();
+    for site in sites.iter().filter(|site| has_tls(site)) {
+        let rules = site.ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
+        let parents = rules.filter_map(|rule| rule.host.as_deref()?.strip_prefix("*."));
+        wildcards.extend(parents.map(|parent| (site.owner.key.0.as_str(), parent)));
+    }
+    let mut hosts = BTreeSet::new();
+    for site in sites {
+        for Entry { host, .. } in &site.entries {
+            let parent = host.split_once('.').map_or("", |(_, parent)| parent);
+            if has_tls(site) || wildcards.contains(&(site.owner.key.0.as_str(), parent)) {
+                hosts.insert(host.clone());
+            }
+        }
+    }
+    hosts
 }
 
 /// Adds an Ingress's rules to a port. Each host gets a separate listener.

@@ -88,11 +88,13 @@ fn a_wildcard_certificate_redirects_only_hosts_with_tls() {
         with_tls("path", "secure.a.io/path", Value::Null),
         with_tls("borrows", "borrows.a.io/", json!([{"hosts": ["borrows.a.io"]}])),
         with_tls("plain", "plain.a.io/", Value::Null),
+        with_tls("wide", "*.b.io/", json!([{"secretName": "cert", "hosts": ["*.b.io"]}])),
+        with_tls("covered", "covered.b.io/", Value::Null),
     ]);
-    let urls = ["secure.a.io/", "secure.a.io/path", "borrows.a.io/", "plain.a.io/"];
+    let urls = ["secure.a.io/", "secure.a.io/path", "borrows.a.io/", "plain.a.io/", "covered.b.io/"];
     assert_eq!(
         urls.map(|url| rule(&plan, 80, url).unwrap().behavior.redirects_to_tls),
-        [true, true, true, false]
+        [true, true, true, false, true]
     );
 }
 
