@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use http::{HeaderMap, HeaderValue, header};
 
-use crate::{backends::Backend, table::Path};
+use crate::{backends::Backend, table::Rule};
 
 /// A rule's session cookie settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,8 +30,11 @@ impl Affinity {
     }
 
     /// Returns the `Set-Cookie` value that starts a session with a pod.
-    pub fn set_cookie(&self, pod: SocketAddr, is_secure: bool, rule: &Path) -> Option<HeaderValue> {
-        let literal = rule.literal().filter(|path| !path.is_empty() && !path.contains(';'));
+    pub fn set_cookie(&self, pod: SocketAddr, is_secure: bool, rule: &Rule) -> Option<HeaderValue> {
+        let is_plain = |text: &&str| text.bytes().all(|c| c.is_ascii_alphanumeric() || b"/-_".contains(&c));
+        let plain_regex = || rule.ingress_path.as_ref().map(|path| &*path.text).filter(is_plain);
+        let literal = rule.path.literal().or_else(plain_regex);
+        let literal = literal.filter(|path| !path.is_empty() && !path.contains(';'));
         let path = self.path.as_deref().or(literal).unwrap_or("/");
         let secure = if is_secure || self.is_always_secure { "; Secure" } else { "" };
         format!("{}={:016x}; Path={path}{}{secure}", self.name, hash(pod), self.attributes).try_into().ok()

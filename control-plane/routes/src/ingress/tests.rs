@@ -270,7 +270,7 @@ fn canary_selection_takes_precedence_over_weight() {
         .affinity
         .as_ref()
         .unwrap()
-        .set_cookie("10.0.0.1:80".parse().unwrap(), false, &found.path)
+        .set_cookie("10.0.0.1:80".parse().unwrap(), false, found)
         .unwrap();
     let mut asked = headers(&[("x-new", "always")]);
     asked.insert(http::header::COOKIE, cookie);
@@ -605,12 +605,12 @@ fn a_session_cookie_has_the_path_of_its_rule() {
     for (annotation, expect) in [
         (("ssl-redirect", "true"), "; Path=/shop;"),
         (("session-cookie-path", "/x"), "; Path=/x;"),
-        (("use-regex", "true"), "; Path=/;"),
+        (("use-regex", "true"), "; Path=/shop;"),
     ] {
         let plan = plan(&[site("site", "a.io/shop", "a", &[("affinity", "cookie"), annotation])]);
         let found = rule(&plan, 80, "a.io/shop").unwrap();
         let affinity = found.behavior.affinity.as_ref().unwrap();
-        let cookie = affinity.set_cookie("10.0.0.1:80".parse().unwrap(), false, &found.path).unwrap();
+        let cookie = affinity.set_cookie("10.0.0.1:80".parse().unwrap(), false, found).unwrap();
         assert!(cookie.to_str().unwrap().contains(expect), "{cookie:?}");
     }
 }
@@ -721,4 +721,13 @@ fn a_regex_matches_characters_that_clients_encode() {
         let plan = plan(&[site("site", &format!("a.io{path}"), "a", &[("use-regex", "true")])]);
         assert_eq!(get(&plan, 80, &format!("a.io{request}")), "a", "{path}");
     }
+}
+
+#[test]
+fn a_session_cookie_for_a_regex_covers_the_host() {
+    let plan = plan(&[site("site", "a.io/shop.*", "a", &[("affinity", "cookie"), ("use-regex", "true")])]);
+    let found = rule(&plan, 80, "a.io/shop").unwrap();
+    let affinity = found.behavior.affinity.as_ref().unwrap();
+    let cookie = affinity.set_cookie("10.0.0.1:80".parse().unwrap(), false, found).unwrap();
+    assert!(cookie.to_str().unwrap().contains("; Path=/;"), "{cookie:?}");
 }

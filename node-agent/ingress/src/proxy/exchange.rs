@@ -218,7 +218,7 @@ impl Exchange<'_> {
         let BackendResponse { mut backend_response, pod, deadline } =
             self.send(target, session, request).await?;
         if let Some(affinity) = affinity.filter(|_| session != Some(pod))
-            && let Some(cookie) = affinity.set_cookie(pod, self.sender.is_secure, &self.rule.path)
+            && let Some(cookie) = affinity.set_cookie(pod, self.sender.is_secure, self.rule)
         {
             backend_response.headers_mut().append(header::SET_COOKIE, cookie);
         }
