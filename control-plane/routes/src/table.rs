@@ -8,6 +8,7 @@ use http::{HeaderMap, HeaderName, Method};
 
 use crate::{
     Owner,
+    affinity::Affinity,
     backends::{Shares, Target},
     behavior::Behavior,
     canary::Canary,
@@ -185,6 +186,8 @@ pub struct Rule {
     pub canary: Option<Arc<(Arc<Canary>, Target)>>,
     /// The request processing settings.
     pub behavior: Arc<Behavior>,
+    /// The settings of another Ingress that starts sessions with the same backend.
+    pub shared_sessions: Option<Arc<Behavior>>,
 }
 
 impl Rule {
@@ -199,7 +202,13 @@ impl Rule {
             backends: Arc::new(backends),
             canary: None,
             behavior: Arc::clone(behavior),
+            shared_sessions: None,
         }
+    }
+
+    /// Returns the settings of the session cookie that requests for this rule follow.
+    pub fn affinity(&self) -> Option<&Affinity> {
+        self.behavior.affinity.as_ref().or_else(|| self.shared_sessions.as_ref()?.affinity.as_ref())
     }
 
     /// How much a copy of this rule counts toward [`limits::RULES_MAX`].
@@ -217,7 +226,7 @@ impl Rule {
     pub fn target(&self, headers: &HeaderMap, random: u32) -> Option<&Target> {
         let main = self.backends.pick(random);
         let Some((canary, other)) = self.canary.as_deref() else { return main };
-        let session = self.behavior.affinity.as_ref();
+        let session = self.affinity();
         let has_session =
             |target: &Target| session.is_some_and(|of| of.pod(headers, &target.backend).is_some());
         let is_selected = || canary.is_requested(headers).unwrap_or_else(|| canary.weight.includes(random));

@@ -102,6 +102,7 @@ impl Reader<'_, '_, '_> {
                     rank: Rank::Listed,
                     path,
                     ingress_path: None,
+                    shared_sessions: None,
                     conditions,
                     backends: Arc::clone(&backends),
                     canary: None,

@@ -98,6 +98,7 @@ impl Plan {
         let mut sites: Vec<Site> = ours.into_iter().map(read).collect();
         drop_foreign_hosts(&mut sites, &mut self.claims);
         attach_canaries(&mut sites);
+        share_sessions(&mut sites);
         aliases::resolve(&mut sites, &mut self.copies);
         let (certificates, tls_hosts) = (certificates(&sites), tls_hosts(&sites));
         for (number, transport) in [(plain, Transport::Http), (secure, Transport::Tls)] {
@@ -180,6 +181,25 @@ fn attach_canaries(sites: &mut [Site]) {
                 }
             }
         }
+    }
+}
+
+/// Lets all rules for a Service port follow the session cookie that one Ingress of the namespace sets.
+fn share_sessions(sites: &mut [Site]) {
+    let backend = |rule: &Rule| {
+        let path = rule.ingress_path.as_ref()?;
+        Some((rule.owner.key.0.clone(), path.service.clone(), path.port.clone()))
+    };
+    let rules = sites.iter().flat_map(|site| &site.entries).map(|entry| &entry.rule);
+    let sticky: HashMap<_, _> = rules
+        .filter(|rule| rule.behavior.affinity.is_some())
+        .filter_map(|rule| Some((backend(rule)?, Arc::clone(&rule.behavior))))
+        .collect();
+    if sticky.is_empty() {
+        return;
+    }
+    for entry in sites.iter_mut().flat_map(|site| &mut site.entries) {
+        entry.rule.shared_sessions = backend(&entry.rule).and_then(|key| sticky.get(&key).cloned());
     }
 }
 

@@ -731,3 +731,14 @@ fn a_session_cookie_for_a_regex_covers_the_host() {
     let cookie = affinity.set_cookie("10.0.0.1:80".parse().unwrap(), false, found).unwrap();
     assert!(cookie.to_str().unwrap().contains("; Path=/;"), "{cookie:?}");
 }
+
+#[test]
+fn a_session_also_applies_to_other_ingresses_of_its_service() {
+    let plan = plan(&[
+        site("pages", "a.io/", "a", &[("affinity", "cookie")]),
+        site("socket", "a.io/socket", "a", &[]),
+        site("shop", "a.io/shop", "b", &[]),
+    ]);
+    let follows = |url| rule(&plan, 80, url).unwrap().affinity().is_some();
+    assert_eq!(["a.io/", "a.io/socket", "a.io/shop"].map(follows), [true, true, false]);
+}

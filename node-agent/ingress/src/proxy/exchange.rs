@@ -205,7 +205,7 @@ impl Exchange<'_> {
         };
         let target = resolved.as_ref().unwrap_or(target);
         let affinity = self.behavior.affinity.as_ref();
-        let session = affinity.and_then(|affinity| affinity.pod(&head.headers, &target.backend));
+        let session = self.rule.affinity().and_then(|affinity| affinity.pod(&head.headers, &target.backend));
         let ours = head.extensions.remove::<OnUpgrade>().filter(|_| self.upgrade.is_some());
         self.prepare(head)?;
         let mut body = self.body(head, target, body).await?;
