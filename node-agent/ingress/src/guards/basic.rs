@@ -6,7 +6,10 @@ use aws_lc_rs::{
     constant_time::verify_slices_are_equal,
     digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA512, digest},
 };
-use base64::{Engine as _, prelude::BASE64_STANDARD};
+use base64::{
+    Engine as _,
+    prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD},
+};
 use fair_share::{Budget, Limits, Tenant};
 use http::{HeaderMap, header};
 use parking_lot::Mutex;
@@ -70,7 +73,7 @@ fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
     let (Some(only), None) = (all.next(), all.next()) else { return None };
     let (_, encoded) =
         only.to_str().ok()?.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-    let mut user = BASE64_STANDARD.decode(encoded.trim()).ok()?;
+    let mut user = BASE64_STANDARD_NO_PAD.decode(encoded.trim().trim_end_matches('=')).ok()?;
     let password = user.split_off(user.iter().position(|byte| *byte == b':')?)[1..].to_vec();
     String::from_utf8(user).ok().zip((password.len() <= limits::PASSWORD_BYTES_MAX).then_some(password))
 }
@@ -144,6 +147,14 @@ mod tests {
         }
         for useless in ["", "secret", "$6$salt$hash", &bcrypt.replace("$04$", "$31$")] {
             assert!(!fits(useless, b"secret") && !fits(useless, b""), "{useless}");
+        }
+    }
+
+    #[test]
+    fn the_padding_of_credentials_is_optional() {
+        for value in ["Basic YTpiYw==", "Basic YTpiYw"] {
+            let headers = HeaderMap::from_iter([(header::AUTHORIZATION, value.parse().unwrap())]);
+            assert_eq!(credentials(&headers), Some(("a".to_owned(), b"bc".to_vec())), "{value}");
         }
     }
 
