@@ -27,6 +27,17 @@ restart_node() {
 	start_node "$@"
 }
 
+# Kills the agent or the kubelet a second after the first container has started, and starts it again with the same
+# settings.
+interrupt_node() {
+	within 120 "a running container" accepted outcome grep -qE 'started|phase=Running' "$OUT/timeline"
+	sleep 1
+	kill -KILL "$(cat /run/node/pid)"
+	within 60 "the node's exit" accepted outcome test ! -e /run/node/pid
+	mark node restarted
+	echo >/run/node/start
+}
+
 node_lease() {
 	api /apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/node | jq -r .spec.renewTime
 }

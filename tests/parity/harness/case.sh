@@ -163,5 +163,10 @@ else
 	has_namespace=true
 	within 30 "the default service account" '*default*' api "/api/v1/namespaces/$NS/serviceaccounts/default"
 fi
+if [ -n "$RESTART" ]; then
+	interrupt_node &
+	interruption=$!
+fi
 # shellcheck source=/dev/null
 . "$1"
+[ -z "$RESTART" ] || wait "$interruption"

@@ -124,7 +124,11 @@ mod parity {
         require!(Root, Ipv6, Kubectl, Program("jq"), Peer("reference/bin/etcd"), Peer("containerd"));
         // Clusters that a developer has left running may have an older binary.
         let unused = tempfile::tempdir()?;
-        run(Command::new(source("../parity/parity")).arg("run").env("KONTIKI_PARITY_DIR", unused.path()))
+        [&["run"][..], &["run", "--restart"]].into_iter().try_for_each(|arguments| {
+            run(Command::new(source("../parity/parity"))
+                .args(arguments)
+                .env("KONTIKI_PARITY_DIR", unused.path()))
+        })
     }
 }
 
