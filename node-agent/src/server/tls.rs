@@ -102,6 +102,9 @@ fn load(files: &ServerTls) -> Result<Loaded, Error> {
         .with_cert_resolver(own);
     // Upgrades (exec, attach, port-forward) exist in HTTP/1.1 only.
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    // A resumed session would keep its client certificate after the client has renewed it.
+    config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
     Ok(Loaded { acceptor: TlsAcceptor::from(Arc::new(config)), verifier })
 }
 

@@ -191,6 +191,11 @@ impl HandlerChain {
         {
             return not_ready(from, &request, &what, is_grpc, why);
         }
+        if from.not_after.is_some_and(|not_after| not_after < jiff::Timestamp::now()) {
+            // The client presents its renewed certificate only on a new connection.
+            from.close_gracefully();
+            return refused(&Identity::default(), &unauthorized());
+        }
         let sender =
             match self.authenticator.authenticate(&from.peer, from.certificate.as_ref(), &headers).await {
                 Ok(sender) => sender,

@@ -158,3 +158,14 @@ async fn only_an_authenticated_client_may_leave_many_responses_unread() {
         assert_eq!(has_ended, is_closed, "{count} requests with a window of {window}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_certificate_expires_on_an_open_connection() {
+    let (server, _) = start().await;
+    for (valid_for_s, code) in [(3600, 200), (-1, 401)] {
+        let mut from = Connection::local(Identity::new("admin", &["system:masters"]));
+        from.not_after = Some(jiff::Timestamp::now() + jiff::SignedDuration::from_secs(valid_for_s));
+        let request = http::Request::get("/apis").body(Default::default()).unwrap();
+        assert_eq!(Box::pin(server.chain.handle(&from, request)).await.status(), code);
+    }
+}

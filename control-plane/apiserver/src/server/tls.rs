@@ -204,6 +204,9 @@ fn settings(
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(serving.clone());
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        // A resumed session would keep its client certificate after the client has renewed it.
+        config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
         Ok(TlsAcceptor::from(Arc::new(config)))
     };
     Ok(Arc::new(Settings {
