@@ -47,6 +47,11 @@ impl<T: Clone + Default + Serialize + DeserializeOwned> Checkpoints<T> {
         self.pods.lock().contains_key(uid)
     }
 
+    /// Returns the UIDs of the pods that have a checkpoint.
+    pub fn uids(&self) -> Vec<String> {
+        self.pods.lock().keys().cloned().collect()
+    }
+
     /// Calls a closure with the checkpoints of all pods.
     pub fn with_all<R>(&self, inspect: impl FnOnce(&BTreeMap<String, T>) -> R) -> R {
         inspect(&self.pods.lock())

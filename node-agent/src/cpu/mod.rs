@@ -123,6 +123,11 @@ impl Cpus {
         self.policy == Policy::Static && self.assigned.contains(uid)
     }
 
+    /// Returns the UIDs of the pods that have exclusive CPUs.
+    pub fn holders(&self) -> Vec<String> {
+        self.assigned.uids()
+    }
+
     /// Returns a container's exclusive CPUs.
     pub fn exclusive(&self, uid: &str, container: &str) -> Option<CpuSet> {
         self.assigned.get(uid).filter(|_| self.policy == Policy::Static)?.remove(container)

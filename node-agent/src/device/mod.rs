@@ -191,6 +191,14 @@ impl Plugins {
         self.assigned.contains(uid)
     }
 
+    /// Returns the UIDs of the pods that have devices or a reservation.
+    pub fn holders(&self) -> Vec<String> {
+        let mut uids = self.assigned.uids();
+        let promised = self.promised.lock();
+        uids.extend(promised.iter().filter(|(_, demands)| !demands.is_empty()).map(|(uid, _)| uid.clone()));
+        uids
+    }
+
     /// Releases a pod's devices.
     pub fn release(&self, uid: &str) {
         self.promised.lock().remove(uid);

@@ -87,10 +87,11 @@ impl Rejection {
     }
 
     /// Whether the rejection must be confirmed with the current Node and runtime. The agent's Node cache may
-    /// lag behind the scheduler's, and the runtime's features are not cached.
+    /// lag behind the scheduler's, and the runtime's features are not cached. Devices and exclusive CPUs may
+    /// be about to be released.
     pub fn needs_confirmation(&self) -> bool {
         match self {
-            Self::NodeAffinity | Self::Taint | Self::StrictGroups => true,
+            Self::NodeAffinity | Self::Taint | Self::StrictGroups | Self::Allocation(_) => true,
             Self::Shortage(shortage) | Self::NoVictims(shortage) => {
                 resources::is_extended(&shortage.resource)
             }
@@ -100,7 +101,6 @@ impl Rejection {
             | Self::Os
             | Self::AppArmor
             | Self::Shutdown
-            | Self::Allocation(_)
             | Self::NodePorts => false,
         }
     }

@@ -329,6 +329,11 @@ impl Allocations {
         self.pods.lock().contains_key(uid)
     }
 
+    /// Whether a pod has an allocation, and has been neither removed nor preempted.
+    pub fn is_active(&self, uid: &str) -> bool {
+        self.pods.lock().get(uid).is_some_and(|own| own.standing == Standing::Active)
+    }
+
     /// Whether a pod must stop, because a critical pod needs its resources.
     pub fn is_preempted(&self, uid: &str) -> bool {
         self.pods.lock().get(uid).is_some_and(|own| own.standing == Standing::Preempted)

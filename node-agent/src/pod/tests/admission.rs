@@ -130,3 +130,31 @@ async fn a_resize_stays_deferred_across_a_restart() {
     sleep(Duration::from_secs(5)).await;
     assert_eq!(pending(&node.pod().await.unwrap()), before);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_waits_for_the_devices_of_a_force_deleted_pod() {
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    let root = node.dir.path().to_owned();
+    let given =
+        json!({"bootId": "", "preStart": false, "containers": {"web": {"ids": ["0"], "response": ""}}});
+    crate::checkpoint::write(&root.join("device_plugins.json"), &json!({"a.com/gpu": ["0"]})).unwrap();
+    let resources = json!({"limits": {"a.com/gpu": "1"}});
+    let spec =
+        json!({"nodeName": "n1", "containers": [{"name": "web", "image": "web:1", "resources": resources}]});
+    let old = node.create(spec.clone()).await;
+    let checkpoint = root.join(format!("pods/{}/devices.json", crate::spec::uid(&old)));
+    crate::checkpoint::write(&checkpoint, &json!({"a.com/gpu": given})).unwrap();
+    let shared = node.start_agent();
+    node.wait_for_pod("ready", is_ready).await;
+    node.delay_stops(u32::MAX);
+    let pods = node.client.namespaced::<Pod>("default");
+    pods.delete_with("p", &client::DeleteParams::default().grace_period(0)).await.unwrap();
+    node.create_other(spec).await;
+    sleep(Duration::from_secs(5)).await;
+    let new = pods.get("a").await.unwrap();
+    assert!(!crate::spec::is_terminal(&new) && !shared.allocations.holds(crate::spec::uid(&new)));
+    node.delay_stops(0);
+    sleep(Duration::from_secs(600)).await;
+    assert!(shared.allocations.holds(crate::spec::uid(&new)));
+}

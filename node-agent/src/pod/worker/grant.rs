@@ -86,14 +86,23 @@ impl Worker {
             let read = nodes.get(&shared.options.node_name);
             let fresh =
                 tokio::time::timeout(limits::ADMISSION_READ_TIMEOUT, read).await.ok().and_then(Result::ok);
-            let outcome = self.reserve(&fresh.map_or_else(|| shared.cached_node(), Arc::new), strict_groups);
-            self.conclude(outcome);
+            let node = fresh.map_or_else(|| shared.cached_node(), Arc::new);
+            loop {
+                self.take_input();
+                let may_wait = !self.is_ending() && self.awaits_release();
+                match self.reserve(&node, strict_groups) {
+                    Err(Rejection::Allocation(_)) if may_wait => {}
+                    outcome => {
+                        self.conclude(outcome);
+                        break;
+                    }
+                }
+                self.wait(after(shared.clock.now(), limits::STOP_OVERDUE_MIN)).await;
+            }
         }
         while self.admission == Admission::Preempting {
             self.take_input();
-            let is_ending =
-                self.memory.removed || self.memory.stopped.is_some() || spec::is_deleting(&self.pod);
-            if !is_ending && self.awaits_preempted() {
+            if !self.is_ending() && self.awaits_preempted() {
                 self.wait(after(shared.clock.now(), limits::STOP_OVERDUE_MIN)).await;
                 continue;
             }
@@ -103,6 +112,18 @@ impl Worker {
         }
         // A resize may have been deferred or requested before this worker started.
         self.grant();
+    }
+
+    fn is_ending(&self) -> bool {
+        self.memory.removed || self.memory.stopped.is_some() || spec::is_deleting(&self.pod)
+    }
+
+    /// Whether a terminating pod, such as a force-deleted one, still has devices or exclusive CPUs that the
+    /// scheduler considers free.
+    fn awaits_release(&self) -> bool {
+        let shared = &self.shared;
+        let mut holders = shared.devices.holders().into_iter().chain(shared.cpus.holders());
+        holders.any(|uid| !shared.allocations.is_active(&uid))
     }
 
     /// Checks a new pod, and reserves devices, exclusive CPUs and resources for it.

@@ -386,7 +386,7 @@ impl Worker {
 
     /// Waits for anything that could change the plan.
     async fn wait(&mut self, until: Timestamp) {
-        let needs_room = self.memory.resize.pending.is_some() || self.admission == Admission::Preempting;
+        let needs_room = self.memory.resize.pending.is_some() || self.admission != Admission::Decided;
         tokio::select! {
             changed = self.signals.input.changed() => if changed.is_err() {
                 // The supervisor has exited, so wait for shutdown.
