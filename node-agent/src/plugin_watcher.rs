@@ -106,8 +106,8 @@ impl Registry {
     async fn run_loop(mut self) {
         let layout = self.shared.csi.layout().clone();
         for dir in [layout.registry(), layout.plugins()] {
-            if let Err(error) = fs::create_dir_all(&dir) {
-                warn!(path = %dir.display(), %error, "the plugin registration directory is unavailable");
+            if let Err(error) = crate::sys::socket::create_plugin_dir(&dir) {
+                warn!(path = %dir.display(), %error, "cannot create or label a plugin directory");
             }
         }
         csi::registration::ensure_csi_node(&self.shared).await;

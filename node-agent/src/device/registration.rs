@@ -65,6 +65,9 @@ pub async fn register(
 
 async fn serve(shared: &Arc<Shared>) {
     let dir = shared.options.kubelet_dir().join("device-plugins");
+    if let Err(error) = socket::create_plugin_dir(&dir) {
+        warn!(path = %dir.display(), %error, "cannot create or label a plugin directory");
+    }
     // Remove the existing sockets. Device plugins register again when their socket is removed or
     // `kubelet.sock` is recreated.
     for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {

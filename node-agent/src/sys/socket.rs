@@ -64,6 +64,17 @@ pub fn listen(socket: &Path) -> io::Result<BoxStream<'static, io::Result<Connect
     Ok(listener::incoming_unlimited(listener).map_ok(Connection::new).boxed())
 }
 
+/// Creates a directory for the sockets of plugins. With SELinux, lets unprivileged containers write to it.
+pub fn create_plugin_dir(dir: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o750).create(dir)?;
+    if Path::new("/sys/fs/selinux/enforce").exists() { label_for_containers(dir) } else { Ok(()) }
+}
+
+fn label_for_containers(dir: &Path) -> io::Result<()> {
+    let label = b"system_u:object_r:container_file_t:s0";
+    Ok(rustix::fs::setxattr(dir, "security.selinux", label, rustix::fs::XattrFlags::empty())?)
+}
+
 /// Returns a path that fits in a socket address. Long paths go through `/proc/self/fd`, so the returned
 /// directory must stay open.
 fn address(socket: &Path) -> io::Result<(PathBuf, Option<fs::File>)> {
@@ -100,6 +111,17 @@ pub async fn call_plugin<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_plugin_directory_gets_the_label_of_container_files() {
+        let dir = tempfile::tempdir().unwrap();
+        if label_for_containers(dir.path()).is_err() {
+            return test_support::skip("root and a file system with SELinux labels");
+        }
+        let mut label = [0_u8; 64];
+        let length = rustix::fs::getxattr(dir.path(), "security.selinux", &mut label[..]).unwrap();
+        assert!(label[..length].starts_with(b"system_u:object_r:container_file_t:s0"));
+    }
 
     #[tokio::test]
     async fn a_socket_is_closed_to_other_users() {
