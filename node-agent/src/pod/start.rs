@@ -260,6 +260,7 @@ impl Start {
         }
         let (mut mounts, mut devices) =
             self.shared.host.prepare_container(self, container, &variables, volumes)?;
+        add_missing(&mut mounts, given.mounts, |mount| &mount.container_path);
         if let Some(users) = users {
             // Use ID-mapped mounts, so that files keep their numeric owners inside the user namespace.
             for mount in &mut mounts {
@@ -274,7 +275,6 @@ impl Start {
             volume::mounts::without_recursion(container, &mut mounts)?;
             annotations.insert(labels::PLAIN_READ_ONLY.to_owned(), "true".to_owned());
         }
-        add_missing(&mut mounts, given.mounts, |mount| &mount.container_path);
         add_missing(&mut devices, given.devices, |device| &device.container_path);
         let budget = Budget::of_container("the command and its arguments", &self.pod);
         let known = env::by_name(&variables);

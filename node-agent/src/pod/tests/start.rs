@@ -293,3 +293,28 @@ async fn the_node_can_disable_cpu_quotas_and_shorten_the_restart_backoff() {
         assert_eq!(node.count("start_container web"), starts);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_mounts_of_a_device_plugin_are_mapped_into_a_user_namespace() {
+    use base64::{Engine, engine::general_purpose::STANDARD};
+    use prost::Message;
+    use proto::device_plugin::{ContainerAllocateResponse, Mount};
+
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    let mounts = vec![Mount { container_path: "/driver".into(), host_path: "/opt".into(), read_only: true }];
+    let response =
+        STANDARD.encode(ContainerAllocateResponse { mounts, ..Default::default() }.encode_to_vec());
+    let given =
+        json!({"bootId": "", "preStart": false, "containers": {"web": {"ids": ["0"], "response": response}}});
+    let root = node.dir.path();
+    crate::checkpoint::write(&root.join("device_plugins.json"), &json!({"a.com/gpu": ["0"]})).unwrap();
+    let web = json!({"name": "web", "image": "web:1", "resources": {"limits": {"a.com/gpu": "1"}}});
+    let pod = node.create(json!({"hostUsers": false, "containers": [web]})).await;
+    let checkpoint = root.join(format!("pods/{}/devices.json", crate::spec::uid(&pod)));
+    crate::checkpoint::write(&checkpoint, &json!({"a.com/gpu": given})).unwrap();
+    node.start_agent();
+    node.wait_for_pod("ready", is_ready).await;
+    let mounts = node.runtime.config("web").unwrap().mounts;
+    assert!(mounts.iter().any(|mount| mount.container_path == "/driver" && !mount.uid_mappings.is_empty()));
+}
