@@ -67,9 +67,11 @@ impl PodResourcesLister for Service {
         request: Request<v1::GetPodResourcesRequest>,
     ) -> Result<Response<v1::GetPodResourcesResponse>, Status> {
         let v1::GetPodResourcesRequest { pod_name: name, pod_namespace: namespace } = request.into_inner();
+        // Unlike `List`, this also finds pods that have terminated.
         let pod = self
             .active()
             .into_iter()
+            .chain(self.pods.list())
             .find(|pod| spec::name(pod) == name && spec::namespace(pod) == namespace);
         let pod =
             pod.ok_or_else(|| Status::not_found(format!("pod {name} in namespace {namespace} not found")))?;
