@@ -193,7 +193,9 @@ pub fn of_pod(pod: &Pod) -> LinuxContainerResources {
         let max = pod_level_limit(pod, resource).or_else(|| peak_total(pod, |c| limit(pod, c, resource)))?;
         Some(max.plus(overhead(pod, resource)))
     };
-    let mut limits = limits(Some(pod_request(pod, "cpu")), max("cpu"), max("memory"));
+    // Overhead does not raise the weight of a BestEffort pod.
+    let cpu_request = (qos(pod) != Qos::BestEffort).then(|| pod_request(pod, "cpu"));
+    let mut limits = limits(cpu_request, max("cpu"), max("memory"));
     limits.unified.insert("pids.max".into(), POD_PROCESSES_MAX.to_string());
     limits
 }
@@ -302,6 +304,12 @@ mod tests {
         assert_eq!(mib(json!([sidecar])), 192);
         assert_eq!(mib(json!([sidecar, container("migrate", "1Gi", json!(null))])), 1088);
         assert_eq!(mib(json!([{"name": "free"}])), 0, "one without a limit has none");
+    }
+
+    #[test]
+    fn a_best_effort_pod_has_the_least_weight_even_with_overhead() {
+        let spec = json!({"overhead": {"cpu": "250m"}, "containers": [{"name": "web"}]});
+        assert_eq!(of_pod(&serde_json::from_value(json!({ "spec": spec })).unwrap()).cpu_shares, 2);
     }
 
     #[test]
