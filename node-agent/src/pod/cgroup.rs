@@ -60,6 +60,7 @@ pub fn limit_pod(shared: &Shared, pod: &Pod, limits: &LinuxContainerResources) {
         cpu_quota_us: Some(limits.cpu_quota).filter(|quota| *quota != 0),
         memory_bytes: u64::try_from(limits.memory_limit_in_bytes).ok().filter(|bytes| *bytes > 0),
         pids: limits.unified.get("pids.max").and_then(|count| count.parse().ok()),
+        huge_pages: limits.hugepage_limits.iter().map(|of| (of.page_size.clone(), of.limit)).collect(),
     };
     if let Err(error) = shared.kernel.limit_cgroup(&group, limits) {
         warn!(group, %error, "the limits of a pod's cgroup could not be set");

@@ -62,7 +62,7 @@ fn plan(options: &Options, facts: &Facts, burstable_cpu_millis: i64) -> Vec<(Str
     let all = weighted(i64::try_from(options.pods_cpu_millis(facts)).unwrap_or(i64::MAX));
     let memory_bytes = Some(options.pods_memory_bytes(facts)).filter(|bytes| *bytes > 0);
     let classes = [
-        (Qos::Guaranteed, Limits { memory_bytes, pids: options.pods_pids(facts), ..all }),
+        (Qos::Guaranteed, Limits { memory_bytes, pids: options.pods_pids(facts), ..all.clone() }),
         (Qos::Burstable, weighted(burstable_cpu_millis)),
         (Qos::BestEffort, weighted(0)),
     ];

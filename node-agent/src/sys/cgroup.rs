@@ -10,7 +10,7 @@ use std::{
 pub const MOUNT: &str = "/sys/fs/cgroup";
 
 /// The resource limits of a cgroup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     /// CPU shares in cgroup v1 units (1024 per CPU).
     pub cpu_shares: i64,
@@ -20,6 +20,8 @@ pub struct Limits {
     pub memory_bytes: Option<u64>,
     /// The limit on processes and threads. `None` removes it.
     pub pids: Option<u64>,
+    /// Huge page limits in bytes, by the kernel's name for the page size, such as `2MB`.
+    pub huge_pages: Vec<(String, u64)>,
 }
 
 /// Returns a cgroup's directory for a controller, and whether the hierarchy is cgroup v2.
@@ -30,7 +32,7 @@ pub(super) fn directory(mount: &Path, controller: &str, group: &str) -> (PathBuf
 }
 
 /// Sets a cgroup's limits. Ignores a missing cgroup or controller.
-pub fn limit(mount: &Path, group: &str, limits: Limits) -> io::Result<()> {
+pub fn limit(mount: &Path, group: &str, limits: &Limits) -> io::Result<()> {
     let write = |controller: &str, v1: (&str, String), v2: (&str, String)| {
         let (directory, is_v2) = directory(mount, controller, group);
         let (file, value) = if is_v2 { v2 } else { v1 };
@@ -53,6 +55,12 @@ pub fn limit(mount: &Path, group: &str, limits: Limits) -> io::Result<()> {
     }
     let pids = ("pids.max", limits.pids.map_or_else(|| "max".to_owned(), |count| count.to_string()));
     write("pids", pids.clone(), pids)?;
+    for (size, bytes) in &limits.huge_pages {
+        for prefix in [format!("hugetlb.{size}"), format!("hugetlb.{size}.rsvd")] {
+            let (v1, v2) = (format!("{prefix}.limit_in_bytes"), format!("{prefix}.max"));
+            write("hugetlb", (v1.as_str(), bytes.to_string()), (v2.as_str(), bytes.to_string()))?;
+        }
+    }
     let Some(bytes) = limits.memory_bytes else { return Ok(()) };
     write("memory", ("memory.limit_in_bytes", bytes.to_string()), ("memory.max", bytes.to_string()))
 }
@@ -89,6 +97,7 @@ mod tests {
         let v1 = [
             ("cpu/a/cpu.shares", "", "1024"),
             ("pids/a/pids.max", "", "9"),
+            ("hugetlb/a/hugetlb.2MB.limit_in_bytes", "", "7"),
             ("cpu/a/cpu.cfs_quota_us", "", "-1"),
             ("memory/a/memory.limit_in_bytes", "", "4096"),
             ("memory/a/memory.usage_in_bytes", "100", "100"),
@@ -102,6 +111,7 @@ mod tests {
             ("cgroup.controllers", "", ""),
             ("a/cpu.weight", "", "39"),
             ("a/pids.max", "", "9"),
+            ("a/hugetlb.2MB.rsvd.max", "", "7"),
             ("a/cpu.max", "", "max"),
             ("a/memory.max", "", "4096"),
             ("a/memory.current", "100", "100"),
@@ -118,11 +128,12 @@ mod tests {
                 limit(
                     mount.path(),
                     group,
-                    Limits {
+                    &Limits {
                         cpu_shares: 1024,
                         cpu_quota_us: Some(-1),
                         memory_bytes: Some(4096),
                         pids: Some(9),
+                        huge_pages: vec![("2MB".into(), 7)],
                     },
                 )
                 .unwrap();

@@ -147,7 +147,7 @@ async fn the_cgroups_around_a_container_are_set_before_it_runs() {
     let limits = node.runtime.config("web").unwrap().linux.unwrap().resources.unwrap();
     assert_eq!(limits.unified["memory.oom.group"], "1");
     let group = crate::resources::cgroup_parent("", &node.pod().await.unwrap());
-    let of_pod = || node.kernel.cgroups.lock().get(&group).copied();
+    let of_pod = || node.kernel.cgroups.lock().get(&group).cloned();
     assert_eq!(of_pod().map(|limits| (limits.cpu_shares, limits.pids)), Some((512, Some(16_384))));
     node.client.namespaced::<Pod>("default").delete("p").await.unwrap();
     tokio::time::sleep(std::time::Duration::from_secs(120)).await;

@@ -117,7 +117,7 @@ impl Kernel for Linux {
     }
 
     fn limit_cgroup(&self, group: &str, limits: cgroup::Limits) -> io::Result<()> {
-        cgroup::limit(Path::new(cgroup::MOUNT), group, limits)
+        cgroup::limit(Path::new(cgroup::MOUNT), group, &limits)
     }
 
     fn remove_cgroup(&self, group: &str) {
