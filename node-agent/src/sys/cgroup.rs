@@ -65,16 +65,23 @@ pub fn limit(mount: &Path, group: &str, limits: &Limits) -> io::Result<()> {
     write("memory", ("memory.limit_in_bytes", bytes.to_string()), ("memory.max", bytes.to_string()))
 }
 
-/// Removes a cgroup from all hierarchies, unless it has processes or children.
+/// Removes a cgroup and its descendants from all hierarchies, except those that have processes.
 pub fn remove(mount: &Path, group: &str) {
     let (unified, is_v2) = directory(mount, "", group);
     if is_v2 {
-        let _ = fs::remove_dir(unified);
-        return;
+        return remove_tree(&unified);
     }
     for tree in fs::read_dir(mount).into_iter().flatten().flatten() {
-        let _ = fs::remove_dir(tree.path().join(group.trim_start_matches('/')));
+        remove_tree(&tree.path().join(group.trim_start_matches('/')));
     }
+}
+
+fn remove_tree(directory: &Path) {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    for child in entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
+        remove_tree(&child.path());
+    }
+    let _ = fs::remove_dir(directory);
 }
 
 /// Returns a cgroup's memory usage in bytes, excluding page cache.
@@ -143,7 +150,7 @@ mod tests {
             }
             assert_eq!(unreclaimable_bytes(mount.path(), "/a"), Some(70));
             let (empty, _) = directory(mount.path(), "memory", "/a/pod");
-            fs::create_dir(&empty).unwrap();
+            fs::create_dir_all(empty.join("container")).unwrap();
             remove(mount.path(), "/a/pod");
             assert!(!empty.exists());
         }
