@@ -15,6 +15,7 @@ use tracing::warn;
 
 use super::resources::{self, Qos};
 use crate::{
+    limits::CGROUP_RETRY,
     measurements,
     options::Options,
     shared::Shared,
@@ -25,15 +26,19 @@ use crate::{
 pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     let mut changes = shared.allocations.freed();
     let work = async {
-        if apply(&shared) {
-            shared.node_event(
-                EventType::Normal,
-                "NodeAllocatableEnforced",
-                "Updated Node Allocatable limit across pods",
-            );
-        }
-        while changes.changed().await.is_ok() {
-            apply(&shared);
+        let mut was_applied = false;
+        loop {
+            let is_applied = apply(&shared);
+            if is_applied && !was_applied {
+                let message = "Updated Node Allocatable limit across pods";
+                shared.node_event(EventType::Normal, "NodeAllocatableEnforced", message);
+            }
+            was_applied = is_applied;
+            tokio::select! {
+                // `changed` cannot fail, because `shared` owns the sender.
+                _ = changes.changed() => {}
+                () = tokio::time::sleep(CGROUP_RETRY.delay(1)), if !is_applied => {}
+            }
         }
     };
     shutdown.run_until_cancelled(work).await;
