@@ -1,5 +1,11 @@
 //! HTTP on one connection that the caller has opened.
 
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll, ready},
+};
+
 use bytes::Bytes;
 use futures::{
     FutureExt as _,
@@ -12,7 +18,7 @@ use hyper::{
     client::conn::{http1, http2},
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{Body, BoxError, full, limits::RESPONSE_HEADERS_MAX, read};
 
@@ -85,7 +91,7 @@ pub fn begin_exchange(
         .allow_spaces_after_header_name_in_responses(true)
         .allow_obsolete_multiline_headers_in_responses(true)
         .ignore_invalid_headers_in_responses(true);
-    let begun = handshake_with(&builder, stream);
+    let begun = handshake_with(&builder, Box::new(Tolerant { stream, has_written: false }));
     Box::pin(async move {
         let (sender, connection) = begun.await?;
         receive(send(sender, request.map(full)), connection, body_bytes_max).await
@@ -142,6 +148,48 @@ async fn drive<T>(connection: &mut Fuse<Connection>, mut step: BoxFuture<'static
     step.await
 }
 
+/// The stream of a single exchange, with a server that may respond before it has the request, as `nc -l`
+/// does, or close without TLS's `close_notify`, as Python's `http.server` does.
+struct Tolerant {
+    stream: Box<dyn Stream>,
+    has_written: bool,
+}
+
+impl AsyncRead for Tolerant {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        // The first write wakes the task.
+        if !self.has_written {
+            return Poll::Pending;
+        }
+        Poll::Ready(match ready!(Pin::new(&mut self.stream).poll_read(cx, buf)) {
+            // hyper still detects a truncated body if it has a length or is chunked.
+            Err(why) if why.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
+            other => other,
+        })
+    }
+}
+
+impl AsyncWrite for Tolerant {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        if !std::mem::replace(&mut self.has_written, true) {
+            cx.waker().wake_by_ref();
+        }
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -182,6 +230,33 @@ mod tests {
         for headers in [many.as_str(), "a : b\r\n", "a b: c\r\n", "a: b\r\n c\r\n"] {
             let reply = format!("HTTP/1.1 200 OK\r\n{headers}content-length: 4\r\n\r\npong");
             assert_eq!(answered(&reply).await.unwrap().body.unwrap(), "pong", "{headers}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_server_may_respond_early_and_close_without_notice() {
+        /// The end of a TLS stream without `close_notify`.
+        struct Abrupt;
+
+        impl AsyncRead for Abrupt {
+            fn poll_read(
+                self: Pin<&mut Self>,
+                _: &mut Context<'_>,
+                _: &mut ReadBuf<'_>,
+            ) -> Poll<io::Result<()>> {
+                Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()))
+            }
+        }
+
+        for (reply, expected) in [
+            ("HTTP/1.0 200 OK\r\n\r\npong", Some("pong")),
+            ("HTTP/1.0 200 OK\r\n\r\n", Some("")),
+            ("HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\npo", None),
+            ("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\npo\r\n", None),
+        ] {
+            let stream = tokio::io::join(reply.as_bytes().chain(Abrupt), tokio::io::sink());
+            let response = exchange(Box::new(stream), Request::new(Bytes::new()), 4).await.unwrap();
+            assert_eq!(response.body.ok(), expected.map(Bytes::from), "{reply}");
         }
     }
 
