@@ -134,7 +134,10 @@ impl Get {
         for _ in 0..limits::HTTP_REDIRECTS_MAX {
             let head = send_once(&get, purpose).await?;
             let is_redirect = matches!(head.status().as_u16(), 301..=303 | 307 | 308);
-            let location = head.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
+            let location = head
+                .headers()
+                .get(header::LOCATION)
+                .and_then(|value| std::str::from_utf8(value.as_bytes()).ok());
             match location.filter(|_| is_redirect).and_then(|location| redirected(&get, location)) {
                 Some(next) => get = next,
                 None => return Ok(head),
