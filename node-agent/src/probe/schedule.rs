@@ -25,8 +25,12 @@ pub struct Schedule {
 impl Schedule {
     /// Creates the schedule of a probe.
     pub fn new(probe_kind: ProbeKind, probe: &Probe) -> Self {
-        let period_s = probe.period_seconds.and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or(10);
-        Self { probe_kind, period: Duration::from_secs(period_s.max(1)) }
+        let period_s = probe.period_seconds.and_then(|seconds| u64::try_from(seconds).ok());
+        // A static pod's manifest gets no defaults from the API, for which 0 means unset.
+        Self {
+            probe_kind,
+            period: Duration::from_secs(period_s.filter(|seconds| *seconds > 0).unwrap_or(10)),
+        }
     }
 
     /// Returns the time of the first run. Only a startup or readiness probe gains from an early success.
@@ -73,6 +77,7 @@ mod tests {
         // threshold (`s`), or a success (`S`). An ignored failure is in parentheses.
         let table = [
             (Liveness, 10, "fff", "10 20 30"),
+            (Liveness, 0, "fff", "10 20 30"),
             (Liveness, 1, "SFF", "1 2 3"),
             (Startup, 10, "ffffffff", "(0) (0.5) (1) (2) (4) (8) 10 20"),
             (Startup, 1, "ffff", "(0) (0.5) 1 2"),
