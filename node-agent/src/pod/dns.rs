@@ -38,6 +38,8 @@ pub fn of(pod: &Pod, options: &Options, host: &str) -> (DnsConfig, Vec<Warning>)
         DnsConfig::default()
     } else if cluster_first && !options.cluster_dns.is_empty() {
         cluster(spec::namespace(pod), options, parse(host))
+    } else if options.resolv_conf.as_os_str().is_empty() {
+        loopback(options)
     } else {
         parse(host)
     };
@@ -79,6 +81,13 @@ fn cluster(namespace: &str, options: &Options, host: DnsConfig) -> DnsConfig {
         searches: unique(own.into_iter().filter(|_| !domain.is_empty()).chain(host.searches)),
         options: vec!["ndots:5".into()],
     }
+}
+
+/// Returns a configuration that inherits nothing. A runtime may replace an empty one with the host's.
+fn loopback(options: &Options) -> DnsConfig {
+    let ips = std::iter::once(options.node_ip).chain(options.secondary_node_ip);
+    let servers = ips.map(|ip| String::from(if ip.is_ipv6() { "::1" } else { "127.0.0.1" })).collect();
+    DnsConfig { servers, searches: vec![".".into()], options: Vec::new() }
 }
 
 /// Merges `spec.dnsConfig`: appends nameservers and search domains, and replaces options by name.
@@ -178,6 +187,16 @@ mod tests {
             assert_eq!((servers, searches), (vec!["9.9.9.9".to_owned()], vec!["corp.example".to_owned()]));
             assert_eq!(options, ["timeout:1"]);
         }
+    }
+
+    #[test]
+    fn an_empty_resolv_conf_setting_selects_the_loopback_address() {
+        let pod = json!({"spec": {"containers": [], "dnsPolicy": "Default"}});
+        let node_ip = "fd00::1".parse().unwrap();
+        let options = Options { resolv_conf: std::path::PathBuf::new(), node_ip, ..Options::default() };
+        let (config, _) = of(&serde_json::from_value(pod).unwrap(), &options, "");
+        assert_eq!(config.servers, ["::1"]);
+        assert_eq!(config.searches, ["."]);
     }
 
     #[test]
