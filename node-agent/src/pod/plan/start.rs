@@ -71,7 +71,9 @@ fn resize(context: Context<'_>, plan: &mut Plan, sandbox_id: String) {
     if plan.actions.iter().any(stops) || observed.running().any(is_stopped) {
         return;
     }
-    if spec::of(pod).resources.is_some() && spec::of(pod).resources != memory.resize.pod_level {
+    // The revert of a resize that failed halfway is due, although it equals the applied resources.
+    let own = &spec::of(pod).resources;
+    if own.is_some() && (*own != memory.resize.pod_level || memory.resize.pod_limits_due) {
         // Containers without their own limits inherit the pod-level limits, so a pod-level resize updates all
         // containers that keep running.
         let stays = |c: &&Container| {

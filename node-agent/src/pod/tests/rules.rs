@@ -261,3 +261,12 @@ fn only_a_stopping_pod_has_a_minimum_grace_period() {
         assert_eq!(names(&decide(&pod, &observe(&pod, true, "a"), &memory)), [expected]);
     }
 }
+
+#[test]
+fn a_reverted_pod_level_resize_updates_the_inherited_limits() {
+    let pod = pod(json!({"resources": {"limits": {"cpu": "1"}}, "containers": [{"name": "a"}]}));
+    let mut memory = ready();
+    memory.resize.pod_level.clone_from(&crate::spec::of(&pod).resources);
+    memory.resize.pod_limits_due = true;
+    assert_eq!(names(&decide(&pod, &observe(&pod, true, "a"), &memory)), ["resize a-0"]);
+}
