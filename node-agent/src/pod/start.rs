@@ -98,6 +98,8 @@ pub struct Start {
     pub cancel: CancellationToken,
     /// Canceled when the pod is stopping or the container's image is replaced.
     pub cancel_pull: CancellationToken,
+    /// The IDs of the pod's containers that are being stopped after a failed postStart hook.
+    pub failed_hooks: Arc<parking_lot::Mutex<Vec<String>>>,
 }
 
 impl Target {
@@ -218,6 +220,7 @@ impl Start {
             Some(Ok(())) => Ok(()),
             Some(Err(why)) => {
                 events.container_warning(&self.name, "FailedPostStartHook", "PostStartHook failed");
+                self.failed_hooks.lock().push(id.to_owned());
                 let kill = Kill {
                     shared: Arc::clone(&self.shared),
                     pod: Arc::clone(&self.pod),
@@ -232,6 +235,7 @@ impl Start {
                 // If the stop fails, the pod worker sees that the container is still running and handles it
                 // in its next plan.
                 let stopped = Box::pin(kill.run()).await;
+                self.failed_hooks.lock().retain(|other| other != id);
                 let more = stopped.err().map(|e| format!("; {}", e.message)).unwrap_or_default();
                 Err(Failure::new(Reason::PostStartHookError, format!("PostStartHook failed: {why}{more}")))
             }

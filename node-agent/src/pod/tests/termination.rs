@@ -291,3 +291,19 @@ async fn a_container_that_cannot_be_stopped_is_killed_with_its_sandbox() {
     node.wait_for_event("FailedKillPod", "stuck").await;
     node.wait_for_no_pod().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_does_not_repeat_the_stop_that_follows_a_failed_hook() {
+    let node = Node::start().await;
+    node.runtime.script_exec("web", 1);
+    let hooks = json!({"postStart": {"exec": {"command": ["false"]}}, "preStop": {"sleep": {"seconds": 20}}});
+    node.create(json!({"containers": [{"name": "web", "image": "web:1", "lifecycle": hooks}]})).await;
+    node.wait_until("the hook has failed", || node.count("exec_sync") > 0).await;
+    node.client.namespaced::<Pod>("default").delete("p").await.unwrap();
+    node.wait_for_no_pod().await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let events = node.client.namespaced::<Event>("default").list().await.unwrap();
+    let stops = events.iter().filter(|event| event.reason.as_deref() == Some("Killing"));
+    let messages: Vec<_> = stops.map(|event| event.message.as_deref()).collect();
+    assert_eq!(messages, [Some("FailedPostStartHook")]);
+}

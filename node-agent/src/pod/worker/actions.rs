@@ -30,6 +30,8 @@ pub(super) struct Tasks {
     pub(super) cancel: CancellationToken,
     /// Cancels the image pulls of a start, by container name.
     pub(super) pulls: BTreeMap<String, CancellationToken>,
+    /// Shared with the starts. See [`start::Start::failed_hooks`].
+    failed_hooks: Arc<parking_lot::Mutex<Vec<String>>>,
 }
 
 impl Worker {
@@ -84,10 +86,15 @@ impl Worker {
                     target,
                     cancel: self.tasks.cancel.clone(),
                     cancel_pull,
+                    failed_hooks: Arc::clone(&self.tasks.failed_hooks),
                 };
                 self.tasks.running.spawn(async move { Outcome::Started(name, Box::pin(start.run()).await) })
             }
             Action::Kill { id, name, grace_s, message, waits_for, .. } => {
+                // The start is already stopping the container, so only enforce the deadline.
+                let is_stopped = self.tasks.failed_hooks.lock().contains(&id);
+                let (first, waits_for) =
+                    if is_stopped { (false, vec![id.clone()]) } else { (first, waits_for) };
                 let pod_ip = self.pod_ips(observed).into_iter().next().unwrap_or_default();
                 let kill = kill::Kill { shared, pod, id, name, grace_s, message, pod_ip, first, waits_for };
                 self.tasks.running.spawn(async move { Outcome::Killed(kill.run().await) })
