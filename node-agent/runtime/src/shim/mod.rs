@@ -41,9 +41,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::rc::Rc;
 
-use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use proto::cri::LinuxContainerResources;
-use rustix::process::PidfdFlags;
+use rustix::process::{PidfdFlags, WaitOptions};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, broadcast, oneshot};
 
@@ -251,13 +250,11 @@ impl Shim {
 
     /// Reaps all exited children: containers, exec processes and reparented orphans.
     fn reap(self: &Rc<Self>) {
-        loop {
-            let (pid, code) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::Exited(pid, code)) => (pid.as_raw(), code),
-                Ok(WaitStatus::Signaled(pid, signal, _)) => (pid.as_raw(), 128 + signal as i32),
-                Ok(WaitStatus::StillAlive) | Err(_) => return,
-                Ok(_) => continue,
-            };
+        // nix's `waitpid` would discard the status of a process that a real-time signal terminated.
+        while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
+            let signaled = status.terminating_signal().map(|signal| 128 + signal);
+            let Some(code) = status.exit_status().or(signaled) else { continue };
+            let pid = pid.as_raw_nonzero().get();
             if self.pause_pid == Some(pid) {
                 self.has_lost_pause.set(true);
             }

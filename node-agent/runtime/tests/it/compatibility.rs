@@ -278,6 +278,14 @@ fn a_seccomp_profile_need_not_allow_the_calls_that_start_a_process() {
 }
 
 #[test]
+fn a_real_time_signal_ends_a_process_like_any_other() {
+    in_a_pod("realtime", async |node, pod| {
+        let id = node.run_container(pod, shell("main", "sleep 1000")).await;
+        assert_eq!(node.exec(&id, &["sh", "-c", "kill -37 $$"]).await, (String::new(), 128 + 37));
+    });
+}
+
+#[test]
 fn a_sysctl_can_name_the_interface_of_the_pod() {
     on_a_node("sysctl", async |node| {
         let mut sandbox = node.pod("default");
