@@ -38,7 +38,7 @@ use serde::{Deserialize, Serialize};
 
 use super::container::adjust_oom_score;
 use super::io::pipe;
-use super::process::{Process, close_all_but, own};
+use super::process::{Process, close_all_but};
 use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
 use crate::seccomp::Filter;
@@ -224,20 +224,15 @@ fn enter(entry: Entry, container: File, has_tracer: bool) -> Result<u32> {
     let users = entry.users.as_ref().map(|users| UserNamespaceHandle::open(users, false)).transpose()?;
     entry.cgroups.join_container(&entry.cgroup, container.as_fd(), std::process::id())?;
     enter_namespaces(container)?;
-    let terminal = terminal.map(open_terminal).transpose()?;
-    if let Some(terminal) = &terminal {
-        // As with the standard streams, the command's user must be able to reopen the terminal by path.
-        own(terminal.as_fd(), process.user_on_host(users.as_ref()));
+    let has_terminal = terminal.is_some();
+    if let Some(terminal) = terminal.map(open_terminal).transpose()? {
+        let redirected =
+            dup2_stdin(&terminal).and_then(|()| dup2_stdout(&terminal)).and_then(|()| dup2_stderr(&terminal));
+        redirected.map_err(Error::system("redirecting the standard streams"))?;
     }
     let (early, late) = process.assign_filter(entry.filter, has_tracer);
     process.drop_privileges(early.as_ref(), users.as_ref())?;
-    let mut command = process.command()?;
-    let has_terminal = terminal.is_some();
-    if let Some(terminal) = terminal {
-        let copy = || terminal.try_clone().map_err(Error::system("copying a terminal"));
-        command.stdin(copy()?).stdout(copy()?).stderr(terminal);
-    }
-    process.start(command, has_terminal, late)
+    process.start(has_terminal, late)
 }
 
 /// The namespaces to join. The kernel joins them atomically and in the correct order.
@@ -280,8 +275,7 @@ fn open_terminal(shim: std::os::unix::net::UnixStream) -> Result<OwnedFd> {
     let name = [rustix::io::IoSlice::new(b"/dev/ptmx")];
     rustix::net::sendmsg(&shim, &name, &mut ancillary, SendFlags::empty())
         .map_err(Error::system("sending the terminal"))?;
-    // Unlike the original, a copy is closed on exec.
-    pair.slave.try_clone().map_err(Error::system("copying a terminal"))
+    Ok(pair.slave)
 }
 
 /// Device number of the terminal multiplexer.

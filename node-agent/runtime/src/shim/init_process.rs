@@ -22,7 +22,6 @@
 
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -39,6 +38,7 @@ use super::io::pipe;
 use super::labels::Transition;
 use super::overmounts::Overmounts;
 use super::process::{Process, close_all_but};
+use super::program::Program;
 use super::start_outcome::StartOutcome;
 use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
@@ -209,7 +209,7 @@ impl InitExecutor {
     /// Executes the container's command. Returns only on failure.
     fn run(&self) -> Result<()> {
         self.close_files_and_drop_privileges(self.filter.as_ref())?;
-        Err(self.process.not_started(&self.process.command()?.exec()))
+        Err(self.process.not_started(&Program::of(&self.process.0)?.execute()))
     }
 
     fn start_inside(&self, namespace: &OwnedFd) -> Result<()> {
@@ -221,7 +221,7 @@ impl InitExecutor {
         }
         let (early, late) = self.process.assign_filter(self.filter.clone(), self.has_tracer);
         self.close_files_and_drop_privileges(early.as_ref())?;
-        let pid = self.process.start(self.process.command()?, self.has_terminal, late)?;
+        let pid = self.process.start(self.has_terminal, late)?;
         StartOutcome::Successor(pid.cast_signed())
             .send(&self.outcome)
             .map_err(Error::system("replying to the shim"))

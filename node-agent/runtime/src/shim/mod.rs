@@ -25,6 +25,7 @@ mod overmounts;
 mod pause;
 mod process;
 mod procfs;
+mod program;
 pub mod protocol;
 mod root_guard;
 mod serve;

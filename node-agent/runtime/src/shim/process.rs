@@ -16,6 +16,7 @@ use rustix::process::{Gid, Uid};
 use rustix::thread::{CapabilitySet, CapabilitySets};
 
 use super::labels::Transition;
+use super::program::Program;
 use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
 use crate::seccomp::Filter;
@@ -126,46 +127,29 @@ impl Process {
     }
 
     /// Returns the process's UID as seen from the host.
-    pub fn user_on_host(&self, users: Option<&UserNamespaceHandle>) -> Uid {
+    fn user_on_host(&self, users: Option<&UserNamespaceHandle>) -> Uid {
         let uid = Uid::from_raw(self.0.user().uid());
         users.map_or(uid, |users| users.on_host(uid))
-    }
-
-    /// Builds the command with its arguments and environment. No variables are inherited.
-    pub fn command(&self) -> Result<Command> {
-        let line = self.0.args().as_deref().unwrap_or_default();
-        let (program, arguments) =
-            line.split_first().ok_or_else(|| Error::Invalid("exec needs a command".into()))?;
-        let mut command = Command::new(program);
-        command.args(arguments).env_clear();
-        for (name, value) in self.0.env().iter().flatten().filter_map(|variable| variable.split_once('=')) {
-            // The errors omit the value, which may come from a Secret.
-            if name.is_empty() {
-                return Err(Error::Shim("invalid environment variable: name cannot be empty".into()));
-            }
-            if name.contains('\0') || value.contains('\0') {
-                let why = format!("invalid environment variable {name:?}: contains nul byte (\\x00)");
-                return Err(Error::Shim(why));
-            }
-            command.env(name, value);
-        }
-        Ok(command)
     }
 
     /// Spawns the command in a new session and returns its PID. Exec failures are returned too, because
     /// `spawn` waits for the exec. `has_terminal` indicates that stdin is a terminal.
     #[expect(unsafe_code, reason = "a few system calls between fork and exec, in a process without threads")]
-    pub fn start(&self, mut command: Command, has_terminal: bool, filter: Option<Filter>) -> Result<u32> {
-        let begin = move || {
+    pub fn start(&self, has_terminal: bool, filter: Option<Filter>) -> Result<u32> {
+        let program = Program::of(&self.0)?;
+        let begin = move || -> std::io::Result<()> {
             // Start a new session, so that terminal signals reach only this process and its children.
             rustix::process::setsid()?;
             if has_terminal {
-                // SAFETY: the standard input was opened just before, and stays open.
+                // SAFETY: the standard input is open, and stays open.
                 rustix::process::ioctl_tiocsctty(unsafe { BorrowedFd::borrow_raw(0) })?;
             }
             // Only an error number can be passed to the parent.
-            filter.as_ref().map_or(Ok(()), Filter::install).map_err(|_| std::io::Error::last_os_error())
+            filter.as_ref().map_or(Ok(()), Filter::install).map_err(|_| std::io::Error::last_os_error())?;
+            Err(program.execute())
         };
+        // `begin` never succeeds, so this name is not used.
+        let mut command = Command::new("/");
         // SAFETY: this process has one thread, so the child inherits no held lock.
         unsafe { command.pre_exec(begin) };
         command.spawn().map(|child| child.id()).map_err(|error| self.not_started(&error))
@@ -269,7 +253,7 @@ pub fn close_all_but(kept: &[BorrowedFd<'_>]) -> Result<()> {
 }
 
 /// Changes a stream's owner to the container's user, so that programs can reopen `/dev/stdout`.
-pub fn own(stream: BorrowedFd<'_>, user: Uid) {
+fn own(stream: BorrowedFd<'_>, user: Uid) {
     const NULL: (u32, u32) = (1, 3);
     let Ok(status) = rustix::fs::fstat(stream) else { return };
     let device = (rustix::fs::major(status.st_rdev), rustix::fs::minor(status.st_rdev));

@@ -286,6 +286,20 @@ fn a_real_time_signal_ends_a_process_like_any_other() {
 }
 
 #[test]
+fn a_file_of_unknown_format_is_not_run_as_a_script() {
+    in_a_pod("format", async |node, pod| {
+        use std::os::unix::fs::PermissionsExt;
+        std::fs::write(node.path("file"), "true\n").unwrap();
+        std::fs::set_permissions(node.path("file"), std::fs::Permissions::from_mode(0o755)).unwrap();
+        let mounts = vec![host_mount("/file", &node.path("file"))];
+        let (command, args) = (strings(&["/file"]), Vec::new());
+        let why =
+            node.fail_to_start(pod, ContainerConfig { command, args, mounts, ..shell("main", "") }).await;
+        assert!(why.contains("Exec format error"), "{why}");
+    });
+}
+
+#[test]
 fn a_sysctl_can_name_the_interface_of_the_pod() {
     on_a_node("sysctl", async |node| {
         let mut sandbox = node.pod("default");
