@@ -17,6 +17,9 @@ pub struct Instruction(pub u16, pub u8, pub u8, pub u32);
 pub struct Filter {
     flags: u32,
     program: Vec<Instruction>,
+    /// Whether the profile is known to allow the system calls that start a child process.
+    #[serde(default)]
+    pub allows_spawn: bool,
 }
 
 impl Filter {
@@ -35,7 +38,7 @@ impl Filter {
                 }
             };
         }
-        Ok(Self { flags, program: compile(profile)? })
+        Ok(Self { flags, program: compile(profile)?, allows_spawn: false })
     }
 
     /// Installs the filter on the calling thread. It is inherited across fork and exec. Requires

@@ -13,6 +13,8 @@
 //!                                    └──starts──▶ the command: visible, with only the container's privileges
 //! ```
 //!
+//! A custom seccomp profile is an exception: see [`Process::assign_filter`].
+//!
 //! The helper reports the command's PID or an error to the shim, and exits. The command is then reparented to
 //! the shim.
 //!
@@ -230,9 +232,9 @@ fn enter(entry: Entry, container: File, has_tracer: bool) -> Result<u32> {
             dup2_stdin(&terminal).and_then(|()| dup2_stdout(&terminal)).and_then(|()| dup2_stderr(&terminal));
         redirected.map_err(Error::system("redirecting the standard streams"))?;
     }
-    let (early, late) = process.assign_filter(entry.filter, has_tracer);
-    process.drop_privileges(early.as_ref(), users.as_ref())?;
-    process.start(has_terminal, late)
+    let filtering = entry.filter.map(|filter| process.assign_filter(filter, has_tracer));
+    process.drop_privileges(filtering.as_ref(), users.as_ref())?;
+    process.start(has_terminal, filtering)
 }
 
 /// The namespaces to join. The kernel joins them atomically and in the correct order.

@@ -37,7 +37,7 @@ use super::container::create_directory;
 use super::io::pipe;
 use super::labels::Transition;
 use super::overmounts::Overmounts;
-use super::process::{Process, close_all_but};
+use super::process::{Filtering, Process, close_all_but};
 use super::program::Program;
 use super::start_outcome::StartOutcome;
 use super::users::UserNamespaceHandle;
@@ -96,7 +96,8 @@ impl Plan {
         let transition = process.transition()?.map(Rc::new);
         let has_terminal = process.0.terminal() == Some(true);
         let linux = document.linux_mut().as_mut().ok_or_else(incomplete)?;
-        let filter = linux.seccomp_mut().take().as_ref().map(Filter::of).transpose()?;
+        let profile = linux.seccomp_mut().take();
+        let filter = profile.as_ref().map(|profile| process.compile(profile)).transpose()?;
         let namespaces = linux.namespaces_mut().get_or_insert_default();
         let joined = namespaces
             .extract_if(.., |namespace| {
@@ -208,7 +209,7 @@ impl InitExecutor {
 
     /// Executes the container's command. Returns only on failure.
     fn run(&self) -> Result<()> {
-        self.close_files_and_drop_privileges(self.filter.as_ref())?;
+        self.close_files_and_drop_privileges(self.filter.clone().map(Filtering::Now).as_ref())?;
         Err(self.process.not_started(&Program::of(&self.process.0)?.execute()))
     }
 
@@ -219,21 +220,21 @@ impl InitExecutor {
         if self.has_terminal {
             detach_terminal()?;
         }
-        let (early, late) = self.process.assign_filter(self.filter.clone(), self.has_tracer);
-        self.close_files_and_drop_privileges(early.as_ref())?;
-        let pid = self.process.start(self.has_terminal, late)?;
+        let filtering = self.filter.clone().map(|filter| self.process.assign_filter(filter, self.has_tracer));
+        self.close_files_and_drop_privileges(filtering.as_ref())?;
+        let pid = self.process.start(self.has_terminal, filtering)?;
         StartOutcome::Successor(pid.cast_signed())
             .send(&self.outcome)
             .map_err(Error::system("replying to the shim"))
     }
 
-    fn close_files_and_drop_privileges(&self, filter: Option<&Filter>) -> Result<()> {
+    fn close_files_and_drop_privileges(&self, filtering: Option<&Filtering>) -> Result<()> {
         // libcontainer only marks its descriptors close-on-exec, so close them now.
         let users = self.users.as_deref();
         let kept: Vec<_> =
             users.map(UserNamespaceHandle::file).into_iter().chain([self.outcome.as_fd()]).collect();
         close_all_but(&kept)?;
-        self.process.drop_privileges(filter, users)
+        self.process.drop_privileges(filtering, users)
     }
 }
 

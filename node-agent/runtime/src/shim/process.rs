@@ -19,14 +19,31 @@ use super::labels::Transition;
 use super::program::Program;
 use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
-use crate::seccomp::Filter;
+use crate::seccomp::{Filter, Profile, default_profile};
 use crate::spec::capabilities;
 
 /// An OCI process spec that the shim applies.
 #[derive(Clone, Debug)]
 pub struct Process(pub oci::Process);
 
+/// When a seccomp filter is installed.
+#[derive(Debug)]
+pub enum Filtering {
+    /// By [`Process::drop_privileges`].
+    Now(Filter),
+    /// By the child that [`Process::start`] creates.
+    InChild(Filter),
+}
+
 impl Process {
+    /// Compiles the container's seccomp profile.
+    pub fn compile(&self, profile: &Profile) -> Result<Filter> {
+        let bounding = self.0.capabilities().as_ref().and_then(|sets| sets.bounding().clone());
+        let mut filter = Filter::of(profile)?;
+        filter.allows_spawn = *profile == default_profile(&bounding.unwrap_or_default());
+        Ok(filter)
+    }
+
     /// Prepares the AppArmor and SELinux transition, if any. The host's `/proc` must still be mounted.
     pub fn transition(&self) -> Result<Option<Transition>> {
         Transition::open(&self.0, Path::new("/proc"))
@@ -58,17 +75,26 @@ impl Process {
     ///
     /// The seccomp filter is installed as late as possible. If `no_new_privileges` is set, installing the
     /// filter is the last step. Otherwise the installation requires `CAP_SYS_ADMIN`, so capabilities are
-    /// dropped afterward.
+    /// dropped afterward. With [`Filtering::InChild`], [`Self::start`] drops that capability.
     pub fn drop_privileges(
         &self,
-        filter: Option<&Filter>,
+        filtering: Option<&Filtering>,
         users: Option<&UserNamespaceHandle>,
     ) -> Result<()> {
         fn failed(error: rustix::io::Errno) -> Error {
             Error::system("switching to the container's user")(error)
         }
         let (user, no_new_privileges) = (self.0.user(), self.0.no_new_privileges() == Some(true));
-        let (bounding, sets, ambient) = self.capabilities();
+        let (bounding, mut sets, ambient) = self.capabilities();
+        let filter = match filtering {
+            Some(Filtering::Now(filter)) => Some(filter),
+            Some(Filtering::InChild(_)) if !no_new_privileges => {
+                sets.effective |= CapabilitySet::SYS_ADMIN;
+                sets.permitted |= CapabilitySet::SYS_ADMIN;
+                None
+            }
+            Some(Filtering::InChild(_)) | None => None,
+        };
         make_non_dumpable()?;
         new_session_keyring()?;
         reset_signals()?;
@@ -114,16 +140,19 @@ impl Process {
         Ok(())
     }
 
-    /// Assigns a filter either to [`Self::drop_privileges`] or to [`Self::start`], in this order.
+    /// Decides when to install the filter of a command that runs in a child process.
     ///
-    /// A strict profile denies the system calls that start a child, so the child installs the filter if it
-    /// can do so without capabilities. It is briefly unfiltered, which a tracer in the pod could exploit.
-    pub fn assign_filter(
-        &self,
-        filter: Option<Filter>,
-        has_tracer: bool,
-    ) -> (Option<Filter>, Option<Filter>) {
-        if self.0.no_new_privileges() == Some(true) && !has_tracer { (None, filter) } else { (filter, None) }
+    /// A strict profile denies the system calls that start a child, so the child installs the filter, as in
+    /// runc. Until then it is visible in the pod, and without `no_new_privileges` it has `CAP_SYS_ADMIN`. It
+    /// is non-dumpable, so only a tracer could exploit that. A pod with a tracer therefore never takes this
+    /// path, and the default profile never keeps the capability. A tracer that is added to the pod later
+    /// could still reach a child that was stopped at this point.
+    pub fn assign_filter(&self, filter: Filter, has_tracer: bool) -> Filtering {
+        if has_tracer || (filter.allows_spawn && self.0.no_new_privileges() != Some(true)) {
+            Filtering::Now(filter)
+        } else {
+            Filtering::InChild(filter)
+        }
     }
 
     /// Returns the process's UID as seen from the host.
@@ -135,7 +164,9 @@ impl Process {
     /// Spawns the command in a new session and returns its PID. Exec failures are returned too, because
     /// `spawn` waits for the exec. `has_terminal` indicates that stdin is a terminal.
     #[expect(unsafe_code, reason = "a few system calls between fork and exec, in a process without threads")]
-    pub fn start(&self, has_terminal: bool, filter: Option<Filter>) -> Result<u32> {
+    pub fn start(&self, has_terminal: bool, filtering: Option<Filtering>) -> Result<u32> {
+        let (_, sets, _) = self.capabilities();
+        let has_extra_capability = self.0.no_new_privileges() != Some(true);
         let program = Program::of(&self.0)?;
         let begin = move || -> std::io::Result<()> {
             // Start a new session, so that terminal signals reach only this process and its children.
@@ -144,8 +175,13 @@ impl Process {
                 // SAFETY: the standard input is open, and stays open.
                 rustix::process::ioctl_tiocsctty(unsafe { BorrowedFd::borrow_raw(0) })?;
             }
-            // Only an error number can be passed to the parent.
-            filter.as_ref().map_or(Ok(()), Filter::install).map_err(|_| std::io::Error::last_os_error())?;
+            if let Some(Filtering::InChild(filter)) = &filtering {
+                // Only an error number can be passed to the parent.
+                filter.install().map_err(|_| std::io::Error::last_os_error())?;
+                if has_extra_capability {
+                    rustix::thread::set_capabilities(None, sets)?;
+                }
+            }
             Err(program.execute())
         };
         // `begin` never succeeds, so this name is not used.
@@ -295,6 +331,22 @@ pub fn drop_all_privileges() -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_custom_profile_in_a_pod_without_a_tracer_needs_an_extra_capability() {
+        let mut process = Process(oci::Process::default());
+        process.0.set_capabilities(None).set_no_new_privileges(Some(false));
+        // The shim reads the profile from a file.
+        let default: Profile =
+            serde_json::from_value(serde_json::json!(default_profile(&[].into()))).unwrap();
+        let custom = Profile::default();
+        for (profile, has_tracer, is_in_child) in
+            [(&default, false, false), (&custom, true, false), (&custom, false, true)]
+        {
+            let filtering = process.assign_filter(process.compile(profile).unwrap(), has_tracer);
+            assert_eq!(matches!(filtering, Filtering::InChild(_)), is_in_child);
+        }
+    }
 
     #[test]
     fn an_ineffective_user_switch_is_detected() {

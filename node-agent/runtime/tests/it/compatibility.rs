@@ -262,17 +262,28 @@ fn a_seccomp_profile_need_not_allow_the_calls_that_start_a_process() {
         let pod = node.run_pod(&sandbox_with(node, "strict", &options)).await;
         let security = LinuxContainerSecurityContext {
             namespace_options: Some(options),
-            no_new_privs: true,
             seccomp: Some(SecurityProfile {
                 profile_type: security_profile::ProfileType::Localhost.into(),
                 localhost_ref: node.path("profile").display().to_string(),
             }),
             ..Default::default()
         };
-        let check = "grep -q 'Seccomp:.2' /proc/self/status";
-        assert_eq!(node.run_to_exit(&pod, with(shell("init", check), security.clone())).await.exit_code, 0);
-        let id = node.run_container(&pod, with(shell("main", "sleep 1000"), security)).await;
-        assert_eq!(node.exec(&id, &["sh", "-c", check]).await, (String::new(), 0));
+        for (no_new_privs, user) in [(true, 0), (false, 0), (false, 1000)] {
+            let run_as_user = Some(Int64Value { value: user });
+            let security = LinuxContainerSecurityContext { no_new_privs, run_as_user, ..security.clone() };
+            let named = |name: &str, script: &str| {
+                with(shell(&format!("{name}-{no_new_privs}-{user}"), script), security.clone())
+            };
+            // Bit 21 is `CAP_SYS_ADMIN`.
+            let check = format!(
+                "s=/proc/self/status; grep -q 'Seccomp:.2' $s && grep -q 'NoNewPrivs:.{}' $s && \
+                 test $((0x$(grep CapPrm $s | cut -f2) >> 21 & 1)) = 0",
+                u8::from(no_new_privs)
+            );
+            assert_eq!(node.run_to_exit(&pod, named("init", check.as_str())).await.exit_code, 0);
+            let id = node.run_container(&pod, named("main", "sleep 1000")).await;
+            assert_eq!(node.exec(&id, &["sh", "-c", &check]).await, (String::new(), 0));
+        }
         node.remove_pod(&pod).await;
     });
 }
