@@ -11,6 +11,8 @@
 
 use std::collections::BTreeMap;
 
+use libcontainer::oci_spec::runtime::LinuxSeccompArgBuilder;
+
 use super::filter::Instruction;
 use super::profile::{Action, Condition, Operator, Profile, Rule};
 use super::syscalls::{Architecture, HOST_ARCHITECTURES, number};
@@ -66,6 +68,21 @@ const HALVES: [(&str, &[usize]); 20] = [
     ("setsockopt", &[1, 2]),
     ("shmctl", &[1]),
     ("socket", &[0, 1, 2]),
+];
+
+/// The system calls through which 32-bit x86 also reaches others. The first argument selects a call by its
+/// position in the list, counted from 1.
+const MULTIPLEXERS: [(&str, &str); 2] = [
+    (
+        "socketcall",
+        "socket bind connect listen accept getsockname getpeername socketpair send recv sendto recvfrom \
+         shutdown setsockopt getsockopt sendmsg recvmsg accept4 recvmmsg sendmmsg",
+    ),
+    (
+        "ipc",
+        "semop semget semctl semtimedop - - - - - - msgsnd msgrcv msgget msgctl - - - - - - \
+         shmat shmdt shmget shmctl",
+    ),
 ];
 
 /// The first system call number of the x32 ABI. These numbers alias the regular calls and would bypass rules
@@ -185,9 +202,39 @@ fn verdicts(profile: &Profile, architecture: Architecture, default: u32) -> Resu
             }
         }
     }
+    for (multiplexer, calls) in MULTIPLEXERS {
+        let Some(number) = number(architecture, multiplexer) else { continue };
+        // An unconditional rule for the multiplexer itself decides.
+        if let (rules, None) = found.entry(number).or_default() {
+            rules.extend(multiplexed_rules(profile, calls, default));
+        }
+    }
     let verdict =
         |(rules, otherwise): (_, Option<u32>)| Verdict { rules, otherwise: otherwise.unwrap_or(default) };
     Ok(found.into_iter().map(|(number, parts)| (number, verdict(parts))).collect())
+}
+
+/// Returns a multiplexer's rules for `calls`. A filter cannot read the arguments of a multiplexed call, so
+/// a rule with conditions always applies if it denies the call, and never if it allows it.
+fn multiplexed_rules(profile: &Profile, calls: &str, default: u32) -> Vec<(Vec<Test>, u32)> {
+    let mut all = Vec::new();
+    for (selector, call) in (1_u64..).zip(calls.split(' ')) {
+        let rules =
+            profile.syscalls().iter().flatten().filter(|rule| rule.names().iter().any(|name| name == call));
+        let rules = rules.filter(|rule| {
+            let allows = matches!(rule.action(), Action::ScmpActAllow | Action::ScmpActLog);
+            !allows || rule.args().as_deref().unwrap_or_default().is_empty()
+        });
+        let actions = rules.map(|rule| result(rule.action(), rule.errno_ret()));
+        // The kernel orders actions as signed numbers, the strictest first.
+        let strictest = actions.filter(|action| *action != default).min_by_key(|action| action.cast_signed());
+        let Some(action) = strictest else { continue };
+        // `ipc` ignores the upper 16 bits of its selector.
+        let condition = LinuxSeccompArgBuilder::default().index(0_usize).op(Operator::ScmpCmpMaskedEq);
+        let condition = condition.value(0xffff_u64).value_two(selector).build().expect("every field is set");
+        all.push((vec![(condition, true)], action));
+    }
+    all
 }
 
 fn has_alternatives(conditions: &[Condition]) -> bool {
@@ -284,7 +331,7 @@ fn test((condition, lower_only): &Test) -> Vec<Instruction> {
 
 #[cfg(test)]
 mod tests {
-    use libcontainer::oci_spec::runtime::{Capability, LinuxSeccompArgBuilder};
+    use libcontainer::oci_spec::runtime::Capability;
 
     use super::super::{default_profile, profile};
     use super::*;
@@ -382,6 +429,24 @@ mod tests {
         }
         let mut names = profile.syscalls().iter().flatten().flat_map(Rule::names);
         assert!(names.all(|name| name != "file_setattr"));
+    }
+
+    #[test]
+    fn a_rule_also_covers_the_multiplexed_form_of_its_call() {
+        let mut profile = Profile::default();
+        let rule = profile::rule(&["connect", "shmget"], Action::ScmpActErrno);
+        profile.set_default_action(Action::ScmpActAllow).set_syscalls(Some(vec![rule]));
+        let program = block(&profile, Architecture::X86).unwrap();
+        for (name, selector, expected) in [
+            ("socketcall", 3, REFUSE),
+            ("socketcall", 1, ALLOW),
+            ("ipc", 23, REFUSE),
+            ("ipc", 1 << 16 | 23, REFUSE),
+            ("ipc", 24, ALLOW),
+        ] {
+            let number = number(Architecture::X86, name).unwrap();
+            assert_eq!(run(&program, 0, number, [selector, 0, 0, 0, 0, 0]), expected, "{name} {selector}");
+        }
     }
 
     #[test]
