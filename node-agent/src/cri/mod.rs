@@ -4,6 +4,7 @@
 pub mod fake;
 pub mod instrumented;
 pub mod labels;
+pub(crate) mod log;
 
 pub use cri_client::{
     Error, Events, Kind, PullProgress, Reference, Remote, Result, Runtime, Selector, exec_output, image_name,

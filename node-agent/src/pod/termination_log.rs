@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::observed::Container;
-use crate::limits;
+use crate::{cri::log::records, limits};
 
 /// Reads a terminated container's message from its file, or from the end of its log under
 /// `FallbackToLogsOnError`.
@@ -21,19 +21,12 @@ pub fn of(container: &Container, file: &Path, log: &Path) -> String {
 
 fn log_end(log: &Path) -> String {
     let raw = tail(log, limits::TERMINATION_LOG_READ_BYTES).unwrap_or_default();
-    let lines: Vec<String> = raw.lines().filter_map(content).collect();
+    let lines: Vec<String> =
+        records(raw.as_bytes()).map(|record| String::from_utf8_lossy(&record.content).into_owned()).collect();
     let first = lines.len().saturating_sub(limits::TERMINATION_LOG_LINES_MAX);
     let mut text = lines[first..].concat();
     let cut = text.len().saturating_sub(limits::TERMINATION_LOG_BYTES_MAX);
     text.split_off(text.ceil_char_boundary(cut))
-}
-
-/// Extracts the content of a CRI log line, `<time> <stream> <tag> <content>`. Partial lines (tag `P`) get no
-/// newline.
-fn content(line: &str) -> Option<String> {
-    let mut fields = line.splitn(4, ' ').skip(2);
-    let (tag, text) = (fields.next()?, fields.next()?);
-    Some(if tag.starts_with('P') { text.to_owned() } else { format!("{text}\n") })
 }
 
 fn tail(path: &Path, bytes_max: usize) -> io::Result<String> {
@@ -48,7 +41,7 @@ fn tail(path: &Path, bytes_max: usize) -> io::Result<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{content, log_end};
+    use super::log_end;
 
     #[test]
     fn long_and_short_lines_fill_the_message() {
@@ -61,9 +54,20 @@ mod tests {
     }
 
     #[test]
-    fn a_partial_line_gets_no_newline() {
-        assert_eq!(content("T stdout F a b").as_deref(), Some("a b\n"));
-        assert_eq!(content("T stdout P DONE").as_deref(), Some("DONE"));
-        assert_eq!(content("cut off"), None);
+    fn the_message_is_the_output_as_it_was_written() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        for (lines, expected) in [
+            ("T stdout F a b\n", "a b\n"),
+            ("T stdout P DONE\n", "DONE"),
+            ("T stdout F a\r\nT stdout P b\r\n", "a\r\nb\r"),
+            ("the end of a long line\nT stderr F a\n", "a\n"),
+            (
+                r#"{"log":"no such file or directory\n","stream":"stderr","time":"T"}"#,
+                "no such file or directory\n",
+            ),
+        ] {
+            std::fs::write(log.path(), lines).unwrap();
+            assert_eq!(log_end(log.path()), expected);
+        }
     }
 }

@@ -1,14 +1,10 @@
 //! Reads CRI container logs, which may grow and be rotated during the read.
-//!
-//! Each line is `<RFC 3339 time> <stdout|stderr> <F|P> <content>`, where `P` marks a partial line. With
-//! cri-dockerd, each line is a JSON object instead.
 
 use std::{io, os::unix::fs::MetadataExt, path::Path};
 
 use bytes::Bytes;
 use http::StatusCode;
 use jiff::{SignedDuration, Timestamp};
-use serde::Deserialize;
 use tokio::{
     fs::File,
     io::{AsyncReadExt, AsyncSeekExt, SeekFrom},
@@ -20,7 +16,10 @@ use super::{
     route::Query,
 };
 use crate::{
-    cri::{Runtime, is_running},
+    cri::{
+        Runtime, is_running,
+        log::{Record, records},
+    },
     gc::logs::rotated_files,
     limits,
 };
@@ -235,15 +234,8 @@ impl<'a> Writer<'a> {
 
     fn format(&mut self, lines: &[u8]) -> Option<Bytes> {
         let mut out = Vec::with_capacity(lines.len());
-        for line in lines.split_inclusive(|byte| *byte == b'\n') {
-            if let Some(record) = Record::parse(line) {
-                self.write(record, &mut out);
-            } else if let Ok(DockerRecord { time, stream, log }) = api::json::from_slice(line) {
-                self.write(
-                    Record { time: &time, stream: stream.as_bytes(), content: log.as_bytes() },
-                    &mut out,
-                );
-            }
+        for record in records(lines) {
+            self.write(&record, &mut out);
         }
         let length = usize::try_from(self.left).unwrap_or(usize::MAX).min(out.len());
         out.truncate(length);
@@ -252,9 +244,9 @@ impl<'a> Writer<'a> {
     }
 
     /// Appends a record, unless it is malformed or the options exclude it.
-    fn write(&mut self, Record { time, stream, content }: Record<'_>, out: &mut Vec<u8>) {
+    fn write(&mut self, Record { time, stream, content }: &Record<'_>, out: &mut Vec<u8>) {
         let Ok(written) = time.parse::<Timestamp>() else { return };
-        if self.options.stream.is_some_and(|wanted| wanted.as_bytes() != stream)
+        if self.options.stream.is_some_and(|wanted| *wanted.as_bytes() != **stream)
             || self.options.since.is_some_and(|since| written < since)
         {
             return;
@@ -267,38 +259,6 @@ impl<'a> Writer<'a> {
         }
         out.extend_from_slice(content);
         self.line_begins = content.last().is_none_or(|byte| *byte == b'\n');
-    }
-}
-
-/// A line of a log file.
-#[derive(Clone, Copy)]
-struct Record<'a> {
-    time: &'a str,
-    stream: &'a [u8],
-    /// The container's output. It ends with a newline unless the next record continues it.
-    content: &'a [u8],
-}
-
-/// A line in the format of Docker's `json-file` driver.
-#[derive(Deserialize)]
-struct DockerRecord {
-    time: String,
-    stream: String,
-    log: String,
-}
-
-impl<'a> Record<'a> {
-    fn parse(line: &'a [u8]) -> Option<Self> {
-        let mut fields = line.splitn(4, |byte| *byte == b' ');
-        let time = str::from_utf8(fields.next()?).ok().filter(|time| !time.starts_with('{'))?;
-        let stream = fields.next().filter(|stream| matches!(*stream, b"stdout" | b"stderr"))?;
-        let is_partial = fields.next()?.split(|byte| *byte == b':').next() == Some(b"P");
-        let content = fields.next()?;
-        Some(Self {
-            time,
-            stream,
-            content: content.strip_suffix(b"\n").filter(|_| is_partial).unwrap_or(content),
-        })
     }
 }
 
