@@ -515,21 +515,28 @@ fn resolve_parent_components(root: &Path, mounts: &mut [Mount]) -> Result<()> {
 /// Creates the targets of mount points that are dangling symlinks in the image, which libcontainer cannot do.
 /// If this fails, the mount reports the error.
 fn create_link_targets(root: &Path, document: &Spec) {
-    use rustix::fs::{Mode, OFlags, ResolveFlags};
     for (destination, source) in document.mounts().iter().flatten().filter_map(as_bind) {
         let Ok(target) = anonymous_volumes::resolve(root, destination) else { continue };
-        if Path::new("/").join(&target) == destination {
-            continue;
+        if Path::new("/").join(&target) != destination {
+            let _ = create_mount_point(root, &target, source.is_dir());
         }
-        if source.is_dir() {
-            create_directory(root, &target.to_string_lossy());
-        } else if let (Some(parent), Ok(opened)) = (target.parent(), fs::File::open(root)) {
-            create_directory(root, &parent.to_string_lossy());
-            let flags = OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-            let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS;
-            let _ =
-                durable_file::resolve::openat2(&opened, &target, flags, Mode::from_raw_mode(0o644), resolve);
-        }
+    }
+}
+
+/// Creates a directory or an empty file inside `root`, unless the path exists. Neither symlinks nor links in
+/// `/proc` to this process's open files can escape the root.
+pub fn create_mount_point(root: &Path, place: &Path, is_directory: bool) -> std::io::Result<()> {
+    use rustix::fs::{Mode, OFlags, ResolveFlags};
+    if is_directory {
+        create_directory(root, &place.to_string_lossy());
+        return Ok(());
+    }
+    create_directory(root, &place.parent().unwrap_or(Path::new("/")).to_string_lossy());
+    let (root, flags) = (fs::File::open(root)?, OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC);
+    let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+    match durable_file::resolve::openat2(&root, place, flags, Mode::from_raw_mode(0o644), resolve) {
+        Ok(_) | Err(rustix::io::Errno::EXIST) => Ok(()),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -15,6 +15,7 @@ use libcontainer::oci_spec::runtime::{LinuxDevice, Mount, Spec};
 use libcontainer::rootfs::utils::default_devices;
 use rustix::mount::MountPropagationFlags;
 
+use super::container::create_mount_point;
 use crate::error::{Error, Result};
 use crate::spec::mounts::{self, as_bind, bind};
 use crate::sys::detached_mounts::Copy;
@@ -88,7 +89,8 @@ impl Overmounts {
             steps.push((place.is_dir(), place, ours, again));
         }
         for (is_directory, place, ours, again) in &steps {
-            create_mount_point(place, *is_directory)
+            // The volume that now covers this path may contain any symlink.
+            create_mount_point(Path::new("/"), place, *is_directory)
                 .map_err(Error::file("creating the mount point", place))?;
             ours.iter().chain(again).try_for_each(|copy| copy.put(place))?;
         }
@@ -106,13 +108,27 @@ fn is_mounted(device: &LinuxDevice, mounts: &[Mount]) -> bool {
     })
 }
 
-fn create_mount_point(place: &Path, is_directory: bool) -> std::io::Result<()> {
-    if place.exists() {
-        Ok(())
-    } else if is_directory {
-        fs::create_dir_all(place)
-    } else {
-        place.parent().map_or(Ok(()), fs::create_dir_all)?;
-        fs::File::options().append(true).create(true).open(place).map(drop)
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sys::files::fd_path;
+
+    #[test]
+    fn a_link_in_a_volume_cannot_create_a_mount_point_on_the_host() {
+        let (volume, host) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let open: std::os::fd::OwnedFd = fs::File::open(host.path()).unwrap().into();
+        std::os::unix::fs::symlink(fd_path(&open), volume.path().join("directory")).unwrap();
+        std::os::unix::fs::symlink(fd_path(&open).join("new"), volume.path().join("file")).unwrap();
+        for is_directory in [false, true] {
+            for name in ["directory/new", "directory/deep/new", "file"] {
+                let _ = create_mount_point(Path::new("/"), &volume.path().join(name), is_directory);
+                assert_eq!(fs::read_dir(host.path()).unwrap().count(), 0, "{name}");
+            }
+            let place = volume.path().join(format!("{is_directory}/new"));
+            for _ in 0..2 {
+                create_mount_point(Path::new("/"), &place, is_directory).unwrap();
+                assert_eq!(fs::metadata(&place).unwrap().is_dir(), is_directory);
+            }
+        }
     }
 }
