@@ -502,7 +502,13 @@ fn stop_signal(text: &str) -> Result<i32> {
             return Ok(number);
         }
     }
-    name.parse::<Signal>()
+    let signal = match name.as_str() {
+        "SIGCLD" => Ok(Signal::SIGCHLD),
+        "SIGIOT" => Ok(Signal::SIGABRT),
+        "SIGPOLL" => Ok(Signal::SIGIO),
+        name => name.parse::<Signal>(),
+    };
+    signal
         .map(|signal| signal as i32)
         .map_err(|_| Error::Image(format!("the image's stop signal {text:?} does not exist")))
 }
@@ -523,9 +529,17 @@ mod tests {
 
     #[test]
     fn stop_signals_are_names_or_numbers() {
-        for (text, expect) in
-            [("", 15), ("SIGQUIT", 3), ("int", 2), ("9", 9), ("SIGRTMIN+3", 37), ("RTMAX", 64)]
-        {
+        for (text, expect) in [
+            ("", 15),
+            ("SIGQUIT", 3),
+            ("int", 2),
+            ("9", 9),
+            ("SIGRTMIN+3", 37),
+            ("RTMAX", 64),
+            ("SIGIOT", 6),
+            ("CLD", 17),
+            ("poll", 29),
+        ] {
             assert_eq!(stop_signal(text).unwrap(), expect, "{text:?}");
         }
         assert!(stop_signal("SIGNONSENSE").is_err());
