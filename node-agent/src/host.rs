@@ -53,8 +53,15 @@ pub trait Host: Send + Sync + 'static {
     /// Saves a pod's resource allocation checkpoint.
     fn save_record(&self, options: &Options, uid: &str, record: &Record) -> io::Result<()>;
 
-    /// Resolves a pod's claims to volumes and has storage drivers publish them.
-    async fn claims(&self, shared: &Shared, pod: &Arc<Pod>, cancel: &CancellationToken) -> Claims;
+    /// Resolves a pod's claims to volumes and has storage drivers publish them. `is_refresh` is set if
+    /// all of its volumes have been set up before.
+    async fn claims(
+        &self,
+        shared: &Shared,
+        pod: &Arc<Pod>,
+        is_refresh: bool,
+        cancel: &CancellationToken,
+    ) -> Claims;
     /// Sets up or refreshes volumes. Called again when the pod's labels or annotations change.
     async fn set_up_volumes(
         &self,
@@ -143,8 +150,15 @@ impl Host for Local {
         record.save(&options.pod_dir(uid))
     }
 
-    async fn claims(&self, shared: &Shared, pod: &Arc<Pod>, cancel: &CancellationToken) -> Claims {
-        persistent::resolve_claims(shared, pod, &shared.options.pod_dir(spec::uid(pod)), cancel).await
+    async fn claims(
+        &self,
+        shared: &Shared,
+        pod: &Arc<Pod>,
+        is_refresh: bool,
+        cancel: &CancellationToken,
+    ) -> Claims {
+        persistent::resolve_claims(shared, pod, &shared.options.pod_dir(spec::uid(pod)), is_refresh, cancel)
+            .await
     }
 
     async fn set_up_volumes(

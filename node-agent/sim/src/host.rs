@@ -75,9 +75,15 @@ impl Host for Machine {
         Ok(())
     }
 
-    async fn claims(&self, shared: &Shared, pod: &Arc<Pod>, cancel: &CancellationToken) -> Claims {
+    async fn claims(
+        &self,
+        shared: &Shared,
+        pod: &Arc<Pod>,
+        is_refresh: bool,
+        cancel: &CancellationToken,
+    ) -> Claims {
         if self.has_disk() {
-            return Local.claims(shared, pod, cancel).await;
+            return Local.claims(shared, pod, is_refresh, cancel).await;
         }
         let volumes = spec::of(pod).volumes.iter().flatten();
         let claims =

@@ -75,7 +75,7 @@ async fn set_up(
     let (texts, certificates) = (credentials.tokens.texts(), credentials.certificates.issued());
     let due = credentials.tokens.due().into_iter().chain(credentials.certificates.due(now)).min();
     drop(credentials);
-    let (mut claims, settled) = shared.host.claims(&shared, &pod, cancel).await;
+    let (mut claims, settled) = shared.host.claims(&shared, &pod, is_refresh, cancel).await;
     let (host_ips, allocatable) = (shared.host_ips(), shared.allocatable());
     let mut works = Vec::with_capacity(volumes.len());
     {

@@ -115,6 +115,7 @@ pub async fn resolve_claims(
     shared: &Shared,
     pod: &Arc<Pod>,
     pod_dir: &Path,
+    is_refresh: bool,
     cancel: &CancellationToken,
 ) -> (BTreeMap<String, Result<Work, Failure>>, BTreeSet<String>) {
     let all = spec::needed_volumes(pod).into_iter();
@@ -129,8 +130,10 @@ pub async fn resolve_claims(
     let plain = shared.csi.targets_without_mounts();
     // Use a blocking thread, because even checking a mount point hangs if its file server is unreachable.
     let find_settled = move || {
+        // A path on the host may be on a file server, whose outage must not delay the pod's tokens.
+        let is_foreign = |to: &Path| !to.starts_with(&ours) && !csi::layout::is_csi_path(to);
         let settled = places.into_iter().filter(|(_, at)| {
-            fs::read_link(at).is_ok_and(|to| plain.contains(&to))
+            fs::read_link(at).is_ok_and(|to| plain.contains(&to) || is_refresh && is_foreign(&to))
                 || !unlink_if_stale(&*kernel, at, &ours) && is_settled(&*kernel, at)
         });
         let settled = settled.inspect(|(_, at)| kubelet_layout::mount(&*kernel, at));
@@ -273,7 +276,8 @@ pub(super) fn unlink(pod_dir: &Path, target: &Path) -> io::Result<()> {
 }
 
 fn is_settled(kernel: &dyn Kernel, at: &Path) -> bool {
-    at.is_symlink() || kernel.is_mount_point(at).unwrap_or(false)
+    // Unlike `is_symlink`, this does not ask the file server of a mounted volume for attributes.
+    fs::read_link(at).is_ok() || kernel.is_mount_point(at).unwrap_or(false)
 }
 
 /// Removes the symlink `at` if its volume is missing or the machine has rebooted. Returns whether either is

@@ -224,3 +224,25 @@ fn an_empty_dir_is_needed_only_if_a_container_uses_it() {
         crate::spec::needed_volumes(&pod).iter().map(|volume| volume.name.as_str()).collect();
     assert_eq!(needed, ["env"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_refresh_does_not_examine_the_host_path_of_a_claim() {
+    let node = Node::start().await;
+    let share = node.dir.path().join("share");
+    create_claim(&node, json!({}), json!({"hostPath": {"path": share, "type": "DirectoryOrCreate"}})).await;
+    let mounts = ["v", "facts"].map(|name| json!({"name": name, "mountPath": name}));
+    let labels = json!({"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}});
+    let volumes = json!([
+        {"name": "v", "persistentVolumeClaim": {"claimName": "c"}},
+        {"name": "facts", "downwardAPI": {"items": [labels]}},
+    ]);
+    let web = json!({"name": "web", "image": "web:1", "volumeMounts": mounts});
+    let uid = node.create(json!({"containers": [web], "volumes": volumes})).await.metadata.uid.unwrap();
+    node.wait_for_pod("ready", is_ready).await;
+    std::fs::remove_dir(&share).unwrap();
+    node.merge(json!({"metadata": {"labels": {"a": "b"}}})).await;
+    let file = node.dir.path().join(format!("pods/{uid}/volumes/kubernetes.io~downward-api/facts/labels"));
+    node.wait_until("the new label", || std::fs::read_to_string(&file).is_ok_and(|text| !text.is_empty()))
+        .await;
+    assert!(!share.exists());
+}

@@ -88,8 +88,8 @@ impl Kernel for Linux {
 
     fn is_mount_point(&self, path: &Path) -> io::Result<bool> {
         // Ask `statx` whether the path is a mount point. Comparing its device number with its parent's would
-        // miss bind mounts from the same filesystem.
-        match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty()) {
+        // miss bind mounts from the same filesystem. Cached attributes suffice, and a file server may hang.
+        match statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC, StatxFlags::empty()) {
             Ok(found) if found.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) => {
                 Ok(found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
             }
