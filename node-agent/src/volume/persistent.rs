@@ -69,6 +69,18 @@ pub enum Source {
     },
 }
 
+impl Source {
+    /// Keeps the agent from writing to the volume of a read-only claim, as it would to create a `subPath` on
+    /// an NFS export or to format a disk.
+    fn forbid_writes(&mut self) {
+        match self {
+            Self::Local { may_format, .. } => *may_format = false,
+            Self::Nfs { options, .. } => options.push("ro".into()),
+            Self::Host { .. } | Self::Directory { .. } | Self::Device(_) => {}
+        }
+    }
+}
+
 /// The `fsGroup` ownership to apply to a volume.
 #[derive(Clone, Copy, Debug)]
 pub struct Ownership {
@@ -187,8 +199,8 @@ async fn provide(
     }
     let (copy, ours) = (Box::new(found.clone()), shared.options.volumes_dir());
     let mut source = tokio::task::spawn_blocking(move || source(&copy, &ours)).await??;
-    if let Source::Local { may_format, .. } = &mut source {
-        *may_format &= !is_claim_read_only(pod, volume);
+    if is_claim_read_only(pod, volume) {
+        source.forbid_writes();
     }
     if matches!(source, Source::Directory { .. }) {
         let directory = local::Directory::new(&shared.options.root_dir);
@@ -711,5 +723,13 @@ mod tests {
         let plain = Source::Directory { path: dir.path().to_owned(), size_bytes: None };
         set_up(&Fake::default(), &at, &plain, None).unwrap();
         assert!(at.is_symlink());
+    }
+
+    #[test]
+    fn a_read_only_claim_mounts_nfs_read_only() {
+        let share = |options: Vec<String>| Source::Nfs { share: "nas:/x".into(), options };
+        let mut source = share(vec!["hard".into()]);
+        source.forbid_writes();
+        assert_eq!(source, share(vec!["hard".into(), "ro".into()]));
     }
 }
