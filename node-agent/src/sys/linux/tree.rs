@@ -116,9 +116,10 @@ pub fn own_by_group(path: &Path, group: u32, read_only: bool) -> io::Result<()> 
 
 fn apply_group(file: &OwnedFd, group: u32, read_only: bool) -> rustix::io::Result<()> {
     let before = fstat(file)?.st_mode;
-    chownat(file, c"", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH)?;
+    // A file server that squashes root may refuse the group and still accept the mode.
+    let owned = chownat(file, c"", None, Some(Gid::from_raw(group)), AtFlags::EMPTY_PATH);
     let shared = match (FileType::from_raw_mode(before), read_only) {
-        (FileType::Symlink, _) => return Ok(()),
+        (FileType::Symlink, _) => return owned,
         (FileType::Directory, true) => 0o2550,
         (FileType::Directory, false) => 0o2770,
         (_, true) => 0o440,
@@ -127,7 +128,7 @@ fn apply_group(file: &OwnedFd, group: u32, read_only: bool) -> rustix::io::Resul
     // Change the mode through the file descriptor, because a container may have replaced the file at this
     // path.
     let open = format!("/proc/self/fd/{}", file.as_raw_fd());
-    chmod(open, Mode::from_raw_mode(before & 0o7777 | shared))
+    chmod(open, Mode::from_raw_mode(before & 0o7777 | shared)).and(owned)
 }
 
 /// Returns the bytes and inodes used by a file or below a directory. A file with hard links counts once.
@@ -332,5 +333,21 @@ mod tests {
         let other = dir.path().join("other");
         fs::create_dir(&other).unwrap();
         assert_eq!(fs::metadata(&other).unwrap().mode() & 0o022, 0);
+    }
+
+    #[test]
+    fn the_mode_is_shared_even_if_the_group_is_refused() {
+        use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().to_owned();
+        // Capabilities belong to a thread.
+        let unprivileged = std::thread::spawn(move || {
+            let mut sets = capabilities(None).unwrap();
+            sets.effective.remove(CapabilitySet::CHOWN);
+            set_capabilities(None, sets).unwrap();
+            own_by_group(&top, 54_321, false).unwrap();
+        });
+        unprivileged.join().unwrap();
+        assert_eq!(fs::metadata(dir.path()).unwrap().mode() & 0o770, 0o770);
     }
 }
