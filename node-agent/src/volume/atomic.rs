@@ -10,7 +10,7 @@
 //! and at most a stray directory, which the next write removes.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, symlink},
     path::{Path, PathBuf},
@@ -116,19 +116,24 @@ fn list(dir: &Path, below: &Path, out: &mut BTreeSet<PathBuf>) -> io::Result<()>
 /// Creates a symlink in the volume root for each top-level file or directory in `payload`, and removes stale
 /// symlinks.
 fn link_names(volume: &Path, payload: &Payload) -> io::Result<()> {
-    let names: BTreeSet<&str> =
-        payload.keys().filter_map(|path| path.split('/').find(|p| !p.is_empty())).collect();
-    for name in &names {
+    let names: BTreeMap<&str, Option<u32>> = payload
+        .iter()
+        .filter_map(|(path, file)| Some((path.split('/').find(|p| !p.is_empty())?, file.owner)))
+        .collect();
+    for (name, owner) in &names {
         let link = volume.join(name);
         if fs::symlink_metadata(&link).is_err() {
             symlink(Path::new(DATA).join(name), &link)?;
+            if owner.is_some() {
+                std::os::unix::fs::lchown(&link, *owner, None)?;
+            }
         }
     }
     for entry in fs::read_dir(volume)? {
         let entry = entry?;
         let name = entry.file_name();
         let text = name.to_string_lossy();
-        if !text.starts_with("..") && !names.contains(text.as_ref()) && entry.file_type()?.is_symlink() {
+        if !text.starts_with("..") && !names.contains_key(text.as_ref()) && entry.file_type()?.is_symlink() {
             fs::remove_file(entry.path())?;
         }
     }
@@ -209,5 +214,18 @@ mod tests {
         assert!(super::is_up_to_date(dir.path(), &Payload::new()));
         fs::write(dir.path().join("removed-key"), "").unwrap();
         assert!(!super::is_up_to_date(dir.path(), &Payload::new()));
+    }
+
+    #[test]
+    fn a_symlink_has_the_owner_of_its_file() {
+        let dir = tempfile::tempdir().unwrap();
+        if std::os::unix::fs::chown(dir.path(), Some(7), None).is_err() {
+            test_support::skip("the right to change owners");
+            return;
+        }
+        let token = File { data: Vec::new(), mode: 0o600, owner: Some(7) };
+        put(dir.path(), &Payload::from([("token".to_owned(), token)]));
+        let link = fs::symlink_metadata(dir.path().join("token")).unwrap();
+        assert_eq!(std::os::unix::fs::MetadataExt::uid(&link), 7);
     }
 }
