@@ -460,9 +460,10 @@ pub const POD_CERTIFICATE_POLL_MIN: Duration = Duration::from_secs(10);
 /// Maximum polling interval; see [`POD_CERTIFICATE_POLL_MIN`]. Well below the 15 minutes after which requests
 /// are deleted.
 pub const POD_CERTIFICATE_POLL_MAX: Duration = Duration::from_secs(120);
-/// Retry delay after a signer denies or fails a request. Also the time after which an unresponsive signer
-/// triggers a warning.
+/// Retry delay after a signer denies or fails a request, and the interval of warnings about a renewal.
 pub const POD_CERTIFICATE_RETRY: Duration = Duration::from_secs(300);
+/// Time after which a renewal that the signer has not answered triggers a warning. Matches the kubelet.
+pub const POD_CERTIFICATE_OVERDUE: Duration = Duration::from_secs(600);
 /// Maximum distinct service account tokens per pod.
 pub const POD_TOKENS_MAX: usize = 256;
 /// Maximum distinct ConfigMaps and Secrets that a pod may reference.

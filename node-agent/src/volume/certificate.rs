@@ -159,7 +159,7 @@ impl Slot {
         }
         let Err(why) = self.replace(shared, pod, source, now).await else { return Ok(()) };
         let Some(refresh_at) = refresh_at else { return Err(why) };
-        let is_late = self.refused.is_some() || after(refresh_at, limits::POD_CERTIFICATE_RETRY) <= now;
+        let is_late = self.refused.is_some() || after(refresh_at, limits::POD_CERTIFICATE_OVERDUE) <= now;
         if is_late && self.quiet_until <= now {
             self.quiet_until = after(now, limits::POD_CERTIFICATE_RETRY);
             shared.events(pod).warning("CertificateOverdueForRefresh", chain(&why));

@@ -110,12 +110,13 @@ async fn a_restarted_agent_needs_no_signer_to_restart_a_container() {
     complete_request(&node, "Issued", "AAAA").await;
     node.wait_for_pod("ready", is_ready).await;
     let files = || [read(&file), read(&file.with_file_name("key"))];
-    let before = files();
+    let (before, since) = (files(), tokio::time::Instant::now());
     node.stop_agent().await;
     node.runtime.exit("web", 1);
     node.start_agent();
     node.wait_for_pod("restarted", |pod| is_ready(pod) && super::restarts(pod, "web") == 1).await;
     node.wait_for_event("CertificateOverdueForRefresh", "has not issued").await;
+    assert!(since.elapsed().as_secs() >= 590);
     assert_eq!(files(), before);
     complete_request(&node, "Issued", "BBBB").await;
     node.wait_until("the next is there", || read(&file).ends_with(&pem("BBBB"))).await;
