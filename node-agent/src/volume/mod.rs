@@ -558,4 +558,12 @@ mod tests {
             [false, true, true]
         );
     }
+
+    #[test]
+    fn huge_pages_get_the_group_of_their_pod() {
+        let (dir, kernel) = (tempfile::tempdir().unwrap(), Fake::default());
+        let work = Work::HugePages { page_bytes: 2 << 20 };
+        set_up_one(&kernel, dir.path(), &work, (Some(7), None), Timestamp::UNIX_EPOCH).unwrap();
+        assert_eq!(kernel.groups.lock()[dir.path()], 7);
+    }
 }
