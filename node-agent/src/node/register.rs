@@ -18,7 +18,7 @@ use super::{
     runtime::Description,
     status::{self, Inputs},
 };
-use crate::{limits, shared::Shared, sys::Facts};
+use crate::{limits, resources, shared::Shared, sys::Facts};
 
 /// The agent's last write of the Node's status.
 struct Write {
@@ -295,6 +295,7 @@ fn addresses_patch(before: &NodeStatus, after: &NodeStatus) -> Value {
 /// type.
 fn diff(before: &NodeStatus, after: &NodeStatus) -> Value {
     let addresses = addresses_patch(before, after);
+    let is_reinstalled = status::is_reinstalled(before, after);
     let encode = |status: &NodeStatus| match serde_json::to_value(status) {
         Ok(Value::Object(map)) => map,
         _ => Map::new(),
@@ -305,12 +306,16 @@ fn diff(before: &NodeStatus, after: &NodeStatus) -> Value {
     if let Some(sent) = changed.get_mut("addresses") {
         *sent = addresses;
     }
-    // Maps are merged, so a huge page size that the machine no longer has must be removed explicitly.
+    // Maps are merged, so resources that the machine no longer has must be withdrawn explicitly.
     for field in ["capacity", "allocatable"] {
         let Some(Value::Object(sent)) = changed.get_mut(field) else { continue };
         let names = before.get(field).and_then(Value::as_object).into_iter().flat_map(Map::keys);
-        for name in names.filter(|name| name.starts_with("hugepages-")) {
-            sent.entry(name.clone()).or_insert(Value::Null);
+        for name in names {
+            if name.starts_with("hugepages-") {
+                sent.entry(name.clone()).or_insert(Value::Null);
+            } else if is_reinstalled && resources::is_extended(name) {
+                sent.entry(name.clone()).or_insert_with(|| json!("0"));
+            }
         }
     }
     Value::Object(changed)
@@ -319,6 +324,23 @@ fn diff(before: &NodeStatus, after: &NodeStatus) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reinstalled_machine_offers_only_the_devices_of_its_plugins() {
+        let status = |machine_id: &str, amounts: Value| {
+            let system = json!({"machineID": machine_id});
+            let status = json!({"nodeInfo": system, "capacity": amounts, "allocatable": amounts});
+            serde_json::from_value::<NodeStatus>(status).unwrap()
+        };
+        for (old, new, gpus) in [("a", "b", Some("0")), ("a", "a", None), ("", "b", None), ("a", "", None)] {
+            let before = status(old, json!({"a.com/gpu": "2", "a.com/nic": "1"}));
+            let patch = diff(&before, &status(new, json!({"a.com/nic": "1"})));
+            for sent in [&patch["capacity"], &patch["allocatable"]] {
+                assert_eq!(sent["a.com/gpu"].as_str(), gpus, "{old} {new}");
+                assert_eq!(sent["a.com/nic"], "1");
+            }
+        }
+    }
 
     #[test]
     fn a_huge_page_size_that_is_gone_is_removed() {

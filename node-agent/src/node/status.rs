@@ -176,6 +176,14 @@ pub fn extended_resource_changes(
     differing.map(|name| (name.clone(), capacity.get(name).cloned())).collect()
 }
 
+/// Whether the machine was reinstalled or replaced between two statuses. Its earlier devices are then
+/// unusable until their plugins register.
+pub fn is_reinstalled(before: &NodeStatus, after: &NodeStatus) -> bool {
+    let [old, new] =
+        [before, after].map(|status| status.node_info.as_ref().map_or("", |all| all.machine_id.as_str()));
+    !old.is_empty() && !new.is_empty() && old != new
+}
+
 /// Whether two statuses differ, ignoring heartbeat timestamps.
 /// Images count only once the `age` of `before` reaches [`limits::NODE_IMAGES_INTERVAL`].
 pub fn differs(before: &NodeStatus, after: &NodeStatus, age: Duration) -> bool {
