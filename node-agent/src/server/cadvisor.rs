@@ -40,7 +40,7 @@ const COUNTERS: [Metric<Group>; 13] = [
     ("pressure_io_stalled_seconds_total", "Time that all tasks waited for I/O.", |g| stalled_s(g, 2, 1)),
 ];
 
-const GAUGES: [Metric<Group>; 13] = [
+const GAUGES: [Metric<Group>; 14] = [
     ("memory_working_set_bytes", "Current working set.", |g| g.working_set_bytes),
     ("memory_usage_bytes", "Memory usage including the page cache.", |g| g.memory_bytes),
     ("memory_rss", "Anonymous memory, in bytes.", |g| g.rss_bytes),
@@ -51,6 +51,9 @@ const GAUGES: [Metric<Group>; 13] = [
     ("threads", "Number of threads.", |g| g.threads),
     ("threads_max", "Thread limit, or 0.", |g| g.threads_max),
     ("spec_memory_limit_bytes", "Memory limit, or 0.", |g| g.memory_limit_bytes),
+    ("spec_memory_swap_limit_bytes", "Swap limit, or 0.", |g| {
+        g.swap_limit_bytes.or(g.swap_bytes.and(Some(0.0)))
+    }),
     ("spec_cpu_quota", "CFS quota, in microseconds.", |g| g.cpu_quota_us),
     ("spec_cpu_period", "CFS period, in microseconds.", |g| g.cpu_period_us),
     ("spec_cpu_shares", "CPU shares.", |g| g.cpu_shares),
@@ -114,6 +117,7 @@ fn write(snapshot: &Snapshot, proc: &Path, [cpus, memory_bytes]: [u64; 2]) -> St
     page.family("container_scrape_error", Kind::Gauge, "1 if the containers could not be listed.")
         .value(&[], f64::from(u8::from(snapshot.error.is_some())));
     cgroups(&mut page, &all, snapshot.at.as_second());
+    page_faults(&mut page, &all);
     disks(&mut page, &all, proc);
     network(&mut page, &networks);
     page.end()
@@ -140,6 +144,20 @@ fn cgroups(page: &mut Page, all: &[Series<'_>], now_s: i64) {
     }
     for (name, help, of) in GAUGES {
         write(name, Kind::Gauge, help, &[], &|cgroup| of(&cgroup.counters));
+    }
+}
+
+/// Both scopes include nested cgroups, because cgroup v2 does not count them separately.
+fn page_faults(page: &mut Page, all: &[Series<'_>]) {
+    let mut family = page.family("container_memory_failures_total", Kind::Counter, "Number of page faults.");
+    for (labels, cgroup, _) in all {
+        let group = &cgroup.counters;
+        for (kind, count) in [("pgfault", group.page_faults), ("pgmajfault", group.major_page_faults)] {
+            let Some(count) = count else { continue };
+            for scope in ["container", "hierarchy"] {
+                family.value(&[&labels[..], &[("failure_type", kind), ("scope", scope)]].concat(), count);
+            }
+        }
     }
 }
 
@@ -202,6 +220,10 @@ mod tests {
             format!("container_network_receive_bytes_total{{{sandbox},interface=\"eth0\"}} 900"),
             format!("container_start_time_seconds{{{labels}}} 5"),
             format!("container_last_seen{{{labels}}} 9"),
+            format!("container_spec_memory_swap_limit_bytes{{{labels}}} 10"),
+            format!(
+                "container_memory_failures_total{{{labels},failure_type=\"pgfault\",scope=\"container\"}} 3"
+            ),
             format!("container_cpu_cfs_throttled_periods_total{{{labels}}} 4"),
             format!("container_pressure_cpu_stalled_seconds_total{{{labels}}} 0.5"),
             format!("container_fs_writes_bytes_total{{{labels},device=\"/dev/sda\"}} 1024"),
