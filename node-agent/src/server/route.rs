@@ -93,16 +93,9 @@ impl Routes {
     ) -> Self {
         let by_name = Selection::of_fields(&format!("metadata.name={}", revocation::NAME));
         let informers = Informers::new(Arc::clone(shared.client.objects()), tasks.stop_signal().clone());
+        let sampler = Sampler::new(shared.clock.now());
         let revoked = informers.select(by_name.within(revocation::NAMESPACE));
-        Self {
-            shared,
-            pods,
-            stream_handler,
-            tasks,
-            sampler: Sampler::default(),
-            reviews: Reviews::default(),
-            revoked,
-        }
+        Self { shared, pods, stream_handler, tasks, sampler, reviews: Reviews::default(), revoked }
     }
 
     /// Authorizes and handles a request.

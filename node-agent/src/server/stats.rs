@@ -25,6 +25,8 @@ use crate::{
 #[derive(Default)]
 pub struct Sampler {
     last: Mutex<Samples>,
+    /// When the agent started.
+    started_at: Timestamp,
 }
 
 type Samples = HashMap<String, Sample>;
@@ -37,6 +39,11 @@ struct Sample {
 }
 
 impl Sampler {
+    /// Creates a sampler for an agent that started at `started_at`.
+    pub fn new(started_at: Timestamp) -> Self {
+        Self { last: Mutex::default(), started_at }
+    }
+
     /// Computes the CPU usage of every cgroup since its last sample or, at first, since its creation.
     fn sample(&self, snapshot: &Snapshot) -> Samples {
         let pods = snapshot.pods.iter().map(|pod| &pod.cgroup);
@@ -65,11 +72,11 @@ pub async fn summary(shared: &Arc<Shared>, sampler: &Sampler, is_brief: bool) ->
     if let Some(error) = snapshot.error {
         return Err(error);
     }
-    let (samples, shared) = (sampler.sample(&snapshot), Arc::clone(shared));
+    let (samples, started_at, shared) = (sampler.sample(&snapshot), sampler.started_at, Arc::clone(shared));
     let images = if is_brief { Vec::new() } else { shared.runtime.image_fs().await?.image_filesystems };
     let write = move || {
         let (usages, images) = (shared.csi.usages(), images.first().map(Disk::of_runtime));
-        let writer = Writer { options: &shared.options, snapshot: &snapshot, samples, is_brief };
+        let writer = Writer { options: &shared.options, snapshot: &snapshot, samples, started_at, is_brief };
         writer.summary(&usages, images.as_ref())
     };
     Ok(tokio::task::spawn_blocking(write).await.unwrap_or_default())
@@ -80,6 +87,7 @@ struct Writer<'a> {
     options: &'a Options,
     snapshot: &'a Snapshot,
     samples: Samples,
+    started_at: Timestamp,
     /// Whether to omit everything but CPU, memory and swap.
     is_brief: bool,
 }
@@ -92,6 +100,10 @@ impl Writer<'_> {
         let system = |(name, cgroup): &(&str, Cgroup)| {
             let mut row = self.cgroup(cgroup);
             row["name"] = json!(name);
+            // Monitoring tools detect restarts by this time, and the cgroup can outlive the agent.
+            if *name == "kubelet" {
+                row["startTime"] = json!(time(self.started_at));
+            }
             row
         };
         node["systemContainers"] = snapshot.system.iter().map(system).collect();
@@ -259,7 +271,9 @@ mod tests {
 
     #[test]
     fn the_summary_has_the_kubelets_fields() {
-        let (dir, snapshot) = (tempfile::tempdir().unwrap(), snapshot());
+        let (dir, mut snapshot) = (tempfile::tempdir().unwrap(), snapshot());
+        snapshot.system.push(("kubelet", Cgroup::default()));
+        let started_at = Timestamp::from_second(2).unwrap();
         let options = Options { root_dir: dir.path().to_owned(), ..Options::default() };
         let volume = |is_ephemeral_storage| Usage {
             volume: "v".into(),
@@ -271,11 +285,12 @@ mod tests {
         let usages = Usages::from([("p".to_owned(), vec![volume(true), volume(false)])]);
         let [all, brief] = [false, true].map(|is_brief| {
             let samples = Sampler::default().sample(&snapshot);
-            Writer { options: &options, snapshot: &snapshot, samples, is_brief }
+            Writer { options: &options, snapshot: &snapshot, samples, started_at, is_brief }
                 .summary(&usages, Some(&snapshot.disk))
         });
         for (path, expected, is_in_brief) in [
             ("/node/systemContainers/0/name", json!("pods"), true),
+            ("/node/systemContainers/1/startTime", json!("1970-01-01T00:00:02Z"), true),
             ("/node/runtime/imageFs/usedBytes", json!(30), false),
             ("/pods/0/startTime", json!("1970-01-01T00:00:01Z"), true),
             ("/pods/0/ephemeral-storage/usedBytes", json!(120), false),
