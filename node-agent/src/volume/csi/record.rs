@@ -4,10 +4,7 @@
 //! files are the only source of truth for the node's volumes. A record has the same JSON keys as the
 //! kubelet's, plus `volumeMode`. A staged volume has one more record, which outlives those of its pods.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-};
+use std::{fs, io, path::Path};
 
 use serde::{Deserialize, Serialize};
 
@@ -95,11 +92,13 @@ impl Record {
         durable_file::Options::new().mode(0o644).write(&dir.join(FILE), serde_json::to_vec(self)?)
     }
 
-    /// Removes the record and its directory.
+    /// Removes the record, and its directory if that is then empty.
     pub fn remove(&self, layout: &Layout, pod_uid: &str) -> io::Result<()> {
         let dir = layout.published(pod_uid).join(&self.name);
         remove_file(&dir)?;
-        ignore_missing(fs::remove_dir(dir))
+        // A driver's own files go with the pod's other volumes. The volume is released either way.
+        drop(fs::remove_dir(dir));
+        Ok(())
     }
 }
 
@@ -121,12 +120,7 @@ pub(super) fn staged(layout: &Layout) -> io::Result<Vec<Record>> {
         let is_block = parent.ends_with("volumeDevices");
         for dir in entries(&parent)? {
             let dir = if is_block { dir.join("data") } else { dir };
-            let bytes = match fs::read(dir.join(FILE)) {
-                Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-                    continue;
-                }
-                bytes => bytes?,
-            };
+            let Some(bytes) = read(&dir)? else { continue };
             let record: Option<Record> = api::json::from_slice(&bytes).ok();
             found.extend(record.filter(|record| layout.staging_record(&record.volume()) == dir));
         }
@@ -136,14 +130,21 @@ pub(super) fn staged(layout: &Layout) -> io::Result<Vec<Record>> {
 
 /// Reads a pod's volume records.
 pub fn of_pod(layout: &Layout, pod_uid: &str) -> io::Result<Vec<Record>> {
-    let dirs = entries(&layout.published(pod_uid))?.into_iter();
-    let read = |dir: PathBuf| match fs::read(dir.join(FILE)) {
-        Ok(bytes) => Ok(Some(api::json::from_slice(&bytes)?)),
-        // A crash can leave the directory without a record.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    };
-    dirs.filter_map(|dir| read(dir).transpose()).collect()
+    let mut found = Vec::new();
+    for dir in entries(&layout.published(pod_uid))? {
+        if let Some(bytes) = read(&dir)? {
+            found.push(api::json::from_slice::<Record>(&bytes)?);
+        }
+    }
+    Ok(found)
+}
+
+/// Reads the record in `dir`. A crash can leave a directory without one, and `dir` may be a driver's file.
+fn read(dir: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(dir.join(FILE)) {
+        Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
+        bytes => bytes.map(Some),
+    }
 }
 
 /// Reads the volume records of all pods, each with its pod UID.

@@ -117,3 +117,16 @@ async fn a_volume_is_not_republished_while_unpublishing_fails() {
     calls.dedup();
     assert_eq!(calls, ["publish staying"]);
 }
+
+#[tokio::test]
+async fn a_volume_is_unstaged_although_its_driver_leaves_files_in_the_pod_directory() {
+    for file in ["disk/state", "disk.lock"] {
+        let Some(node) = Node::start(json!({"attachRequired": false})).await else { return };
+        node.create_volume("disk", json!({})).await;
+        let uid = node.create_user("web", "disk").await;
+        node.wait_running("web").await;
+        fs::write(Layout::new(&node.root()).published(&uid).join(file), "").unwrap();
+        node.remove_pod("web").await;
+        node.wait_unstaged().await;
+    }
+}
