@@ -64,7 +64,8 @@ type Key = (String, String);
 pub struct Drivers {
     layout: Layout,
     pods: PathBuf,
-    registered: watch::Sender<BTreeMap<String, Registered>>,
+    /// The registrations of each driver, one per socket and never none. The last one is used.
+    registered: watch::Sender<BTreeMap<String, Vec<Registered>>>,
     objects: Informer<CSIDriver>,
     /// Serializes CSI calls per volume. Only calls to unpublish it may overlap.
     turns: KeyedMutex<Key, { limits::UNPUBLISH_AT_ONCE_MAX }>,
@@ -154,7 +155,7 @@ impl Drivers {
 
     /// Returns a registered driver.
     fn find(&self, name: &str) -> Result<Driver, Error> {
-        let found = self.registered.borrow().get(name).map(|registered| registered.driver.clone());
+        let found = self.registered.borrow().get(name).and_then(|all| Some(all.last()?.driver.clone()));
         found.ok_or_else(|| Error::NotRegistered(name.to_owned()))
     }
 

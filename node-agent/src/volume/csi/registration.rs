@@ -52,7 +52,11 @@ pub async fn register(
     }
     installed?;
     let registered = Registered { driver, socket: socket.to_owned() };
-    shared.csi.registered.send_modify(|all| drop(all.insert(name.to_owned(), registered)));
+    shared.csi.registered.send_modify(|all| {
+        let of_driver = all.entry(name.to_owned()).or_default();
+        of_driver.retain(|earlier| earlier.socket != socket);
+        of_driver.push(registered);
+    });
     info!(driver = name, "a CSI driver has registered");
     Ok(())
 }
@@ -99,18 +103,22 @@ pub(super) async fn refresh_limit(shared: &Shared, name: &str) -> Result<(), Err
     if is_still_there { node::update(shared, name, &node_info).await } else { Ok(()) }
 }
 
-/// Deregisters the driver at `socket`, if any.
+/// Deregisters the driver at `socket`, if any, unless it is also registered through another socket.
 pub async fn deregister(shared: &Shared, socket: &Path) {
     let all = shared.csi.registered.borrow().clone();
-    let gone = all.iter().find(|(_, registered)| registered.socket == socket);
-    // The driver never registered, or has re-registered through another socket.
+    let gone = all.iter().find(|(_, of_driver)| of_driver.iter().any(|one| one.socket == socket));
     let Some((name, _)) = gone else { return };
-    shared.csi.registered.send_modify(|all| drop(all.remove(name)));
-    info!(driver = name, "a CSI driver has deregistered");
+    shared.csi.registered.send_modify(|all| {
+        all.retain(|_, of_driver| {
+            of_driver.retain(|one| one.socket != socket);
+            !of_driver.is_empty()
+        });
+    });
+    info!(driver = name, socket = %socket.display(), "a CSI driver has deregistered");
     let mut backoff = limits::PLUGIN_RETRY.backoff();
     loop {
         let turn = shared.csi.writing.lock().await;
-        // The driver may have re-registered in the meantime.
+        // The driver may have another socket, or may have re-registered in the meantime.
         if shared.csi.registered.borrow().contains_key(name) {
             return;
         }

@@ -50,3 +50,24 @@ async fn a_driver_that_leaves_during_its_registration_is_deregistered() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_driver_stays_registered_until_its_last_socket_is_removed() {
+    let Some(mut node) = Node::start(json!({"attachRequired": false})).await else { return };
+    let second = Layout::new(&node.root()).registry().join("second.sock");
+    std::os::unix::fs::symlink(format!("{NAME}-reg.sock"), &second).unwrap();
+    node.wait("two sockets", async |node| (node.memory.registrations.lock().len() >= 2).then_some(())).await;
+    std::fs::remove_file(second).unwrap();
+    tokio::time::pause();
+    tokio::time::advance(limits::PLUGINS_CHECK).await;
+    tokio::time::resume();
+    node.create_volume("disk", json!({})).await;
+    node.create_user("web", "disk").await;
+    node.wait_running("web").await;
+    node.remove_pod("web").await;
+    node.driver = None;
+    node.wait("the driver is removed", async |node| {
+        node.client.all::<CSINode>().get("n1").await.unwrap().spec.drivers.is_empty().then_some(())
+    })
+    .await;
+}
