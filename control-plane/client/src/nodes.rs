@@ -33,13 +33,14 @@ pub fn selects(selector: &NodeSelector, name: &str, labels: &Labels) -> bool {
 }
 
 /// Whether a node matches all of a term's `matchExpressions` and `matchFields`. An empty term matches
-/// nothing.
+/// nothing. An empty `name` satisfies all `matchFields`, which have no effect in a volume's node affinity.
 pub fn term_matches(term: &NodeSelectorTerm, name: &str, labels: &Labels) -> bool {
     let expressions = term.match_expressions.as_deref().unwrap_or_default();
     let fields = term.match_fields.as_deref().unwrap_or_default();
     (!expressions.is_empty() || !fields.is_empty())
         && expressions.iter().all(|r| requirement_holds(r, labels.get(&r.key).map(String::as_str)))
-        && fields.iter().all(|r| requirement_holds(r, Some(name).filter(|_| r.key == "metadata.name")))
+        && (name.is_empty()
+            || fields.iter().all(|r| requirement_holds(r, Some(name).filter(|_| r.key == "metadata.name"))))
 }
 
 fn requirement_holds(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
@@ -75,6 +76,8 @@ mod tests {
             let selector: NodeSelector =
                 serde_json::from_value(json!({"nodeSelectorTerms": [term.clone()]})).unwrap();
             assert_eq!(selects(&selector, "n", &labels), expect, "{term}");
+            let has_fields = term.get("matchFields").is_some();
+            assert_eq!(selects(&selector, "", &labels), expect || has_fields, "{term} without a name");
         }
     }
 }
