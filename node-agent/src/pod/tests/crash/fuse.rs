@@ -151,7 +151,7 @@ fused! { Host
         read volumes_over_limit(shared: &Shared, uid: &str) -> Vec<String>;
         read volumes_in_use(shared: &Shared) -> Option<Vec<String>>;
         read probe(subject: &Subject, kind: ProbeKind, probe: &Probe) -> ProbeResult;
-        write claims(shared: &Shared, pod: &Arc<Pod>, cancel: &CancellationToken) -> Claims;
+        write claims(shared: &Shared, pod: &Arc<Pod>, is_refresh: bool, cancel: &CancellationToken) -> Claims;
         write set_up_volumes(shared: &Shared, pod: &Arc<Pod>, works: Vec<(Volume, Work)>)
             -> Result<(), Failure>;
         write tear_down_volumes(shared: &Arc<Shared>, uid: &str) -> Result<(), volume::Error>;
