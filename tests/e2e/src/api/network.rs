@@ -125,7 +125,7 @@ fn check_ingress_proxy(cluster: &Cluster, nodes: &[String; 2]) -> anyhow::Result
     };
     let soon = json!({"kontiki.io/proxy-connect-timeout": "1"});
     ingress("default", None, soon.clone())?;
-    expect("site", "502")?;
+    expect("site", "504")?;
     let proxy = json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}},
         "podSelector": {"matchLabels": {"app.kubernetes.io/name": "kontiki-ingress"}}});
     cluster.apply(
@@ -138,7 +138,7 @@ fn check_ingress_proxy(cluster: &Cluster, nodes: &[String; 2]) -> anyhow::Result
     cluster.kubectl(&["create", "namespace", "other"])?;
     cluster.kubectl_line("-n other create service externalname web --external-name=web.default.svc")?;
     ingress("other", Some("other"), soon)?;
-    expect("other", "502")?;
+    expect("other", "504")?;
 
     let data = cluster.data_dir().join("agents/node-1");
     let pid = || -> anyhow::Result<String> {
