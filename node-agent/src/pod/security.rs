@@ -47,8 +47,6 @@ pub enum Error {
     NoProfile,
     #[error("cannot load seccomp profile {0:?}: it must be a relative path without '..'")]
     ProfilePath(String),
-    #[error("cannot load seccomp profile {0:?}: a symlink points outside {1}")]
-    ProfileEscapes(String, PathBuf),
 }
 
 /// How a container violates `runAsNonRoot`.
@@ -243,20 +241,14 @@ fn seccomp(requested: Option<&SeccompProfile>, options: &Options) -> Result<v1::
     }
 }
 
-/// Resolves a seccomp profile's path. Neither the name nor a symlink may escape the directory, because a
-/// parse error could leak the file's contents. The runtime reports missing files.
+/// Returns a seccomp profile's path. The name, which a tenant chooses, must stay in the directory, because a
+/// parse error could leak a file's contents. Symlinks may lead anywhere, because only the node's
+/// administrator can create them. The runtime reports missing files.
 fn profile_file(directory: &Path, name: &str) -> Result<PathBuf, Error> {
     if Path::new(name).components().any(|part| !matches!(part, Component::Normal(_) | Component::CurDir)) {
         return Err(Error::ProfilePath(name.to_owned()));
     }
-    let path = directory.join(name);
-    match (directory.canonicalize(), path.canonicalize()) {
-        (Ok(directory), Ok(file)) if !file.starts_with(&directory) => {
-            Err(Error::ProfileEscapes(name.to_owned(), directory))
-        }
-        (_, Ok(file)) => Ok(file),
-        (_, Err(_)) => Ok(path),
-    }
+    Ok(directory.join(name))
 }
 
 /// Returns a container's AppArmor profile from its own field, the legacy annotation or the pod's field, in
@@ -299,7 +291,7 @@ mod tests {
     use k8s_openapi::api::core::v1::Pod;
     use serde_json::json;
 
-    use super::{ImageUser, Options, ProfileType, container, namespaces, profile_file, spec, v1};
+    use super::{Error, ImageUser, Options, ProfileType, container, namespaces, profile_file, spec, v1};
 
     #[test]
     fn a_privileged_ephemeral_container_needs_a_privileged_sandbox() {
@@ -359,21 +351,18 @@ mod tests {
     }
 
     #[test]
-    fn profiles_are_files_of_their_directory() {
+    fn a_symlink_may_leave_the_profile_directory_but_a_name_may_not() {
         let state = tempfile::tempdir().unwrap();
         let directory = state.path().join("seccomp");
         std::fs::create_dir(&directory).unwrap();
-        std::fs::write(directory.join("audit.json"), "{}").unwrap();
-        std::fs::write(state.path().join("secret"), "{}").unwrap();
-        std::os::unix::fs::symlink("audit.json", directory.join("link")).unwrap();
-        std::os::unix::fs::symlink("../secret", directory.join("escape")).unwrap();
+        std::fs::write(state.path().join("stored"), "{}").unwrap();
+        std::os::unix::fs::symlink("../stored", directory.join("link")).unwrap();
         let found = |name| profile_file(&directory, name);
-        let audit = directory.canonicalize().unwrap().join("audit.json");
-        assert_eq!(found("audit.json").as_ref(), Ok(&audit));
-        assert_eq!(found("link").as_ref(), Ok(&audit));
+        assert_eq!(std::fs::read_to_string(found("link").unwrap()).unwrap(), "{}");
         assert_eq!(found("missing"), Ok(directory.join("missing")));
-        assert!(found("escape").unwrap_err().to_string().contains("a symlink points outside"));
-        assert!(found("../secret").unwrap_err().to_string().contains("without '..'"));
+        for name in ["../stored", "link/../stored", "/stored"] {
+            assert_eq!(found(name), Err(Error::ProfilePath(name.to_owned())));
+        }
     }
 
     #[test]
