@@ -150,9 +150,11 @@ pub fn forward(headers: &mut HeaderMap, client: &Sender, authority: &HeaderValue
 
 /// Adds `X-Request-ID` unless the client or a preceding proxy has set it, as in ingress-nginx.
 pub fn add_request_id(headers: &mut HeaderMap) {
-    headers.entry(const { HeaderName::from_static("x-request-id") }).or_insert_with(|| {
-        HeaderValue::try_from(format!("{:032x}", rand::random::<u128>())).expect("digits are a header value")
-    });
+    let name = const { HeaderName::from_static("x-request-id") };
+    if headers.get(&name).is_none_or(HeaderValue::is_empty) {
+        let id = format!("{:032x}", rand::random::<u128>());
+        headers.insert(name, HeaderValue::try_from(id).expect("digits are a header value"));
+    }
 }
 
 /// Adds the default HSTS header of ingress-nginx, unless the pod has set one.

@@ -221,6 +221,8 @@ async fn requests_and_responses_match_nginx_defaults() {
     let challenge = site.fetch(get("a.io/.well-known/acme-challenge/x"), "").await;
     assert_eq!((challenge.code, challenge.header("strict-transport-security")), (200, ""));
     assert_eq!(challenge.pod["x-request-id"].as_str().unwrap().len(), 32);
+    let empty = site.fetch(get("a.io/.well-known/acme-challenge/x").header("x-request-id", ""), "").await;
+    assert_eq!(empty.pod["x-request-id"].as_str().unwrap().len(), 32);
 
     let connect = async || authority.http2(site.at(SECURE), "a.io", None).await;
     let mut secure = eventually("TLS", connect).await;
