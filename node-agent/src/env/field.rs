@@ -49,7 +49,7 @@ pub fn of_pod(facts: &Facts<'_>, path: &str) -> Result<String, Error> {
 
 /// Returns a pod's annotations with the two that a kubelet adds. The time is that of the pod's creation, so
 /// that it does not change when the agent restarts.
-fn annotations(pod: &Pod) -> BTreeMap<String, String> {
+pub(crate) fn annotations(pod: &Pod) -> BTreeMap<String, String> {
     let mut all = spec::annotations(&pod.metadata).clone();
     if !spec::is_static(pod) {
         all.insert(manifest::SOURCE.into(), "api".into());

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::{hosts, resources, security};
 use crate::{
     cri::{labels, v1},
+    env,
     options::Options,
     spec,
 };
@@ -37,7 +38,7 @@ pub fn config(
         dns_config: Some(dns),
         port_mappings: port_mappings(pod),
         labels: spec::labels(&pod.metadata).clone().into_iter().chain(identity_labels(pod)).collect(),
-        annotations: spec::annotations(&pod.metadata).clone().into_iter().collect(),
+        annotations: env::field::annotations(pod).into_iter().collect(),
         linux: Some(v1::LinuxPodSandboxConfig {
             cgroup_parent: resources::cgroup_parent(&options.cgroup_root, pod),
             security_context: Some(security::sandbox(pod, users)),

@@ -268,6 +268,14 @@ async fn a_missing_pull_secret_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_sandbox_is_annotated_with_the_source_of_its_pod() {
+    let node = Node::start().await;
+    node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    assert_eq!(node.runtime.sandbox_config().unwrap().annotations[crate::manifest::SOURCE], "api");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_container_is_annotated_with_its_ports() {
     let node = Node::start().await;
     node.create(json!({"containers": [{"name": "web", "image": "web:1", "ports": [{"containerPort": 80}]}]}))
