@@ -70,7 +70,7 @@ pub async fn run(
             }
             if shared.shutting_down.send_if_modified(std::mem::take) {
                 let message = "Shutdown manager detected shutdown cancellation";
-                shared.node_event(EventType::Normal, "NodeShutdown", message);
+                shared.node_event(EventType::Normal, "Shutdown", message);
             }
         }
     };
@@ -221,7 +221,7 @@ pub(crate) async fn shut_down(
     period: Duration,
 ) {
     shared.shutting_down.send_replace(true);
-    shared.node_event(EventType::Normal, "NodeShutdown", "Shutdown manager detected shutdown event");
+    shared.node_event(EventType::Normal, "Shutdown", "Shutdown manager detected shutdown event");
     let start_s = shared.clock.now().as_second();
     LastShutdown { start_s, end_s: 0 }.save(&shared.options);
     stop_all(shared, pods, orders, &periods(&shared.options, period)).await;

@@ -40,7 +40,7 @@ async fn critical_pods_run_until_the_volumes_of_other_pods_are_unmounted() {
             assert_eq!(started.elapsed().as_secs(), expected_s);
         };
         tokio::join!(Box::pin(shutdown::shut_down(&shared, &pods, &orders, Duration::from_secs(40))), check);
-        node.wait_for_event("NodeShutdown", "detected shutdown event").await;
+        node.wait_for_event("Shutdown", "detected shutdown event").await;
         let last = LastShutdown::load(&shared.options);
         assert!(last.end_s - last.start_s >= 3, "{last:?}");
     }
