@@ -11,6 +11,9 @@ pub const FORWARD_RETRY: Duration = Duration::from_secs(1);
 /// Timeout for all attempts of a forwarded query. Clients repeat their query after this long.
 pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Timeout for one attempt over TCP. It leaves time to use a UDP response if a firewall drops TCP.
+pub const FORWARD_TCP_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Idle timeout for TCP connections.
 pub const TCP_IDLE: Duration = Duration::from_secs(10);
 

@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::{
     handler::Transport,
-    limits::{FORWARD_RETRY, FORWARD_TIMEOUT, UDP_BYTES_MAX},
+    limits::{FORWARD_RETRY, FORWARD_TCP_TIMEOUT, FORWARD_TIMEOUT, UDP_BYTES_MAX},
 };
 
 /// The name servers of one domain.
@@ -72,7 +72,7 @@ async fn attempt(
     query.metadata.id = Message::query().id;
     let bytes = query.to_vec().map_err(io::Error::other)?;
     if matches!(transport, Transport::Tcp)
-        && let Ok(Ok(response)) = timeout(FORWARD_TIMEOUT / 2, over_tcp(server, &bytes)).await
+        && let Ok(Ok(response)) = timeout(FORWARD_TCP_TIMEOUT, over_tcp(server, &bytes)).await
         && let Some(header) = matching_header(&query, &response)
     {
         return Ok((header, response));
@@ -87,7 +87,7 @@ async fn attempt(
         let length = socket.recv(&mut buffer).await?;
         let Some(header) = matching_header(&query, &buffer[..length]) else { continue };
         if header.truncation
-            && let Ok(whole) = over_tcp(server, &bytes).await
+            && let Ok(Ok(whole)) = timeout(FORWARD_TCP_TIMEOUT, over_tcp(server, &bytes)).await
             && let Some(header) = matching_header(&query, &whole)
         {
             return Ok((header, whole));

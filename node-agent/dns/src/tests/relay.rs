@@ -175,6 +175,24 @@ async fn a_query_over_tcp_is_forwarded_over_tcp() {
 }
 
 #[tokio::test]
+async fn a_truncated_response_is_relayed_if_tcp_hangs() {
+    let (udp, _silent) = sockets().register().unwrap();
+    let upstream = crate::upstream::Upstream::new(vec![udp.local_addr().unwrap()]);
+    tokio::spawn(async move {
+        let mut buffer = [0; 512];
+        while let Ok((length, client)) = udp.recv_from(&mut buffer).await {
+            let mut response = respond(&buffer[..length]);
+            response.metadata.truncation = true;
+            udp.send_to(&response.to_vec().unwrap(), client).await.unwrap();
+        }
+    });
+    let query = Message::from_vec(&question("www.example.org.", RecordType::A)).unwrap();
+    let response = upstream.exchange(&query, crate::handler::Transport::Udp).await.unwrap();
+    let response = Message::from_vec(&response).unwrap();
+    assert_eq!((response.truncation, response.answers.len()), (true, 1));
+}
+
+#[tokio::test]
 async fn a_closed_port_and_mismatched_responses_lead_to_the_next_server() {
     let forger = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let servers = ["127.0.0.1:1".parse().unwrap(), forger.local_addr().unwrap(), resolver()];
