@@ -5,6 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use operations::settings::DEFAULT_DOMAIN;
+
 use crate::Options;
 
 /// The machine's resolver configuration.
@@ -39,16 +41,22 @@ pub(crate) fn dns_options(options: &Options, address: IpAddr) -> dns::Options {
         listen.extend(stubs().into_iter().map(|stub| SocketAddr::new(stub, 53)));
     }
     let configured = options.resolv_conf.clone().filter(|path| !path.as_os_str().is_empty());
-    dns::Options {
-        listen,
-        domain: options.domain.clone(),
-        resolv_conf: configured.unwrap_or_else(resolv_conf),
-    }
+    // An empty domain only shortens the search path of pods. As a zone, it would hide all external names.
+    let domain = if options.domain.is_empty() { DEFAULT_DOMAIN } else { options.domain.as_str() };
+    dns::Options { listen, domain: domain.to_owned(), resolv_conf: configured.unwrap_or_else(resolv_conf) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cluster_dns_never_serves_the_root_zone() {
+        for (domain, expected) in [("", "cluster.local"), ("a.test", "a.test")] {
+            let options = Options { domain: domain.into(), ..Options::default() };
+            assert_eq!(dns_options(&options, options.address).domain, expected);
+        }
+    }
 
     #[test]
     fn a_resolver_on_loopback_is_found_where_there_is_no_other() {
