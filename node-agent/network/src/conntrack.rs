@@ -73,7 +73,7 @@ pub struct Flow {
 /// module, and a container may not write all of them.
 #[cfg(feature = "proxy")]
 pub(crate) fn raise_limits() {
-    let cpus = std::thread::available_parallelism().map_or(1, |count| count.get() as u64);
+    let cpus = count_cpus(&std::fs::read_to_string("/proc/stat").unwrap_or_default());
     for (name, minimum) in minimums(cpus) {
         let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
         let current = std::fs::read_to_string(&path).ok().and_then(|text| text.trim().parse::<u64>().ok());
@@ -83,6 +83,12 @@ pub(crate) fn raise_limits() {
             tracing::warn!(%path, minimum, %error, "cannot raise a connection tracking limit");
         }
     }
+}
+
+/// Counts the machine's CPUs in `/proc/stat`, including those that the agent itself may not use.
+#[cfg(feature = "proxy")]
+fn count_cpus(stat: &str) -> u64 {
+    stat.lines().filter(|line| line.starts_with("cpu") && !line.starts_with("cpu ")).count() as u64
 }
 
 /// Returns the minimum of each sysctl. The hash table grows with the capacity, so that lookups stay fast.
@@ -276,6 +282,7 @@ fn flow(entry: &[u8], family: Family, own: &BTreeSet<IpAddr>) -> Option<Flow> {
 mod tests {
     #[test]
     fn the_table_scales_with_the_cpus() {
+        assert_eq!(super::count_cpus("cpu  3 0\ncpu0 1 0\ncpu1 2 0\nctxt 9\n"), 2);
         assert_eq!([1, 16, 128].map(super::table_capacity), [131_072, 524_288, 1_048_576]);
         assert!(super::minimums(16).contains(&("buckets", 131_072)));
     }
