@@ -334,14 +334,7 @@ fn check_resolv_conf(shared: &Shared) {
         Err(error) => Some(error.to_string()),
     };
     if let Some(message) = problem {
-        let name = Some(shared.options.node_name.clone());
-        let node = k8s_openapi::api::core::v1::ObjectReference {
-            kind: Some("Node".into()),
-            uid: name.clone(),
-            name,
-            ..Default::default()
-        };
-        shared.recorder.event(&node, client::events::EventType::Warning, "CheckLimitsForResolvConf", message);
+        shared.node_event(client::events::EventType::Warning, "CheckLimitsForResolvConf", message);
     }
 }
 
