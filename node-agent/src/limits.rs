@@ -65,8 +65,10 @@ pub const RUNTIME_RETRY: Policy = Policy::exact(Duration::from_secs(1), Duration
 /// Failed stops of a terminating pod's containers after which its sandbox is stopped, which kills them. More
 /// than one, so that a restart of the runtime does not end the grace period.
 pub const KILL_ATTEMPTS: u32 = 3;
-/// Minimum time before a warning that an evicted pod still runs, as upstream.
+/// Minimum time before an evicted or preempted pod that still runs counts as stuck, as upstream.
 pub const STOP_OVERDUE_MIN: Duration = Duration::from_secs(10);
+/// How often a pod that waits for other pods' resources checks again. A release also wakes it.
+pub const ADMISSION_RECHECK: Duration = Duration::from_secs(10);
 /// Minimum seconds between the stop signal and SIGKILL, as upstream.
 pub const SIGNAL_GRACE_S_MIN: i64 = 2;
 /// Backoff for volume setup, resizes and teardown.

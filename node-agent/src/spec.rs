@@ -226,7 +226,12 @@ pub fn is_deleting(pod: &Pod) -> bool {
 
 /// Whether the pod's phase in the API is `Succeeded` or `Failed`.
 pub fn is_terminal(pod: &Pod) -> bool {
-    matches!(status(pod).phase.as_deref(), Some("Succeeded" | "Failed"))
+    has_ended(status(pod))
+}
+
+/// Whether the phase in a status is `Succeeded` or `Failed`.
+pub fn has_ended(status: &PodStatus) -> bool {
+    matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
 /// Whether the node must complete the pod's deletion. False for a pod that is only waiting for finalizers.

@@ -4,8 +4,8 @@
 use client::clock::whole_seconds;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition, PodStatus};
 
-use super::plan::{Context, Plan, has_ended};
-use crate::spec::{self, Role};
+use super::plan::{Context, Plan};
+use crate::spec::{self, Role, has_ended};
 
 /// Types of the conditions the agent writes.
 pub const OWNED: [&str; 5] =

@@ -15,12 +15,12 @@ use super::{
     conditions,
     observed::{Container, State},
     phase::{self, Phase},
-    plan::{Context, Key, Plan, has_ended},
+    plan::{Context, Key, Plan},
     resources,
 };
 use crate::{
     limits,
-    spec::{self, Role},
+    spec::{self, Role, has_ended},
     volume::mounts::is_recursive,
 };
 

@@ -88,6 +88,11 @@ impl Stop {
     pub fn new(reason: &str, message: impl Into<String>) -> Self {
         Self { reason: reason.to_owned(), message: message.into(), ..Self::default() }
     }
+
+    /// Returns how long a pod with this grace period may take to stop before it counts as stuck.
+    pub fn overdue_after(grace_s: u64) -> Duration {
+        (Duration::from_secs(grace_s).saturating_mul(3) / 2).max(limits::STOP_OVERDUE_MIN)
+    }
 }
 
 /// The retention state of a pod's containers, logs and emptyDir volumes.
@@ -132,7 +137,7 @@ pub struct Memory {
     /// Start histories, by container name.
     pub starts: BTreeMap<String, Starts>,
     /// The node's limit on restart backoffs, if it has one.
-    pub restart_delay_max: Option<std::time::Duration>,
+    pub restart_delay_max: Option<Duration>,
     /// The grace periods in seconds of the containers that the agent has stopped or is stopping, by ID.
     pub kills: BTreeMap<String, i64>,
     /// IDs of containers that were stopped in order to be restarted.
@@ -195,15 +200,15 @@ impl Memory {
         let mut rows = last.init_container_statuses.iter().chain(&last.container_statuses).flatten();
         let has_exited = last.container_statuses.is_some()
             && rows.all(|row| row.state.as_ref().is_some_and(|state| state.terminated.is_some()));
-        if super::has_ended(last) || (self.is_stopping && has_exited) {
+        if spec::has_ended(last) || (self.is_stopping && has_exited) {
             return None;
         }
         let annotations = stop.annotations.clone();
         let event = Event { annotations, ..Event::warning(&stop.reason, stop.message.clone()) };
-        self.overdue_at = stop.grace_s.and_then(|grace_s| u32::try_from(grace_s).ok()).map(|grace_s| {
-            let limit = Duration::from_secs(grace_s.into()) * 3 / 2;
-            clock::after(stop.not_before.unwrap_or(now), limit.max(limits::STOP_OVERDUE_MIN))
-        });
+        self.overdue_at = stop
+            .grace_s
+            .and_then(|grace_s| u32::try_from(grace_s).ok())
+            .map(|grace_s| clock::after(stop.not_before.unwrap_or(now), Stop::overdue_after(grace_s.into())));
         self.stopped = Some(stop);
         Some(event)
     }

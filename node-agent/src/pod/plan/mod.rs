@@ -122,7 +122,7 @@ impl Plan {
 pub fn plan(context: Context<'_>) -> Plan {
     let Context { pod, memory, last, now, .. } = context;
     let mut plan = Plan { round: restart::round(context), ..Plan::default() };
-    let is_terminal = spec::is_terminal(pod) || has_ended(last);
+    let is_terminal = spec::is_terminal(pod) || spec::has_ended(last);
     let is_ending = is_terminal
         || memory.is_stopping
         || memory.removed
@@ -153,11 +153,6 @@ pub fn plan(context: Context<'_>) -> Plan {
         stop::collect(context, &mut plan);
     }
     plan
-}
-
-/// Whether the phase is terminal.
-pub(super) fn has_ended(status: &PodStatus) -> bool {
-    matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
 fn replacement_unreported_until(context: Context<'_>, round: u32) -> Option<Timestamp> {

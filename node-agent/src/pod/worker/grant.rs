@@ -1,6 +1,6 @@
 //! Allocates node resources to a pod at admission and on resize.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::time::Instant;
@@ -97,13 +97,13 @@ impl Worker {
                         break;
                     }
                 }
-                self.wait(after(shared.clock.now(), limits::STOP_OVERDUE_MIN)).await;
+                self.wait(after(shared.clock.now(), limits::ADMISSION_RECHECK)).await;
             }
         }
         while self.admission == Admission::Preempting {
             self.take_input();
             if !self.is_ending() && self.awaits_preempted() {
-                self.wait(after(shared.clock.now(), limits::STOP_OVERDUE_MIN)).await;
+                self.wait(after(shared.clock.now(), limits::ADMISSION_RECHECK)).await;
                 continue;
             }
             // Without a checkpoint or a status, an agent that restarted earlier preempts the pods again.
@@ -179,10 +179,10 @@ impl Worker {
     /// Whether pods that this pod preempted still run, and have not exceeded their grace period by half.
     fn awaits_preempted(&self) -> bool {
         let Some(Preempted { uids, since }) = self.preempted.as_deref() else { return false };
-        self.shared.allocations.longest_grace_s(uids).is_some_and(|grace_s| {
-            let limit = Duration::from_secs(grace_s.unsigned_abs()).saturating_mul(3) / 2;
-            since.elapsed() < limit.max(limits::STOP_OVERDUE_MIN)
-        })
+        self.shared
+            .allocations
+            .longest_grace_s(uids)
+            .is_some_and(|grace_s| since.elapsed() < Stop::overdue_after(grace_s.unsigned_abs()))
     }
 
     /// Returns the reason to stop the pod if a critical pod has taken its resources.

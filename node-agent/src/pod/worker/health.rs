@@ -10,7 +10,6 @@ use crate::{
         conditions,
         events::Events,
         observed::{Container, Observed, State},
-        plan::Key,
     },
     probe::{
         self, Health, ProbeTarget,
@@ -37,14 +36,14 @@ impl Worker {
             };
             // A container is not considered started until its postStart hook completes.
             let has_hook = spec.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
-            health.started &= !(has_hook && self.memory.busy.contains(&Key::Start(container.name.clone())));
+            health.started &= !(has_hook && self.memory.is_starting(&container.name));
             self.memory.health.insert(container.id.clone(), health);
         }
     }
 
     fn probed(&self, observed: &Observed, container: &Container) -> Option<ProbeTarget> {
         let (role, spec) = spec::container(&self.pod, &container.name)?;
-        let starting = self.memory.busy.contains(&Key::Start(container.name.clone()));
+        let starting = self.memory.is_starting(&container.name);
         if matches!(role, Role::Init | Role::Ephemeral) || starting || !probe::has_any(&spec) {
             return None;
         }

@@ -362,7 +362,7 @@ impl Worker {
         let node = status::Node { ips, runtime: self.shared.node.read().runtime.clone() };
         let context = Context { pod: &self.pod, observed, memory: &self.memory, last: &self.last, now };
         let mut status = status::generate(context, plan, &node, &self.last);
-        if plan::has_ended(&status) && !status::may_still_run(context) {
+        if spec::has_ended(&status) && !status::may_still_run(context) {
             // Release the pod's resources before the scheduler sees its terminal phase, so that the next pod
             // scheduled here passes admission.
             self.shared.release(&self.uid);
