@@ -103,6 +103,7 @@ fn an_action_under_way_is_not_planned_twice() {
 fn exited_containers_follow_the_restart_policy() {
     let table: &[(&str, i32, i32, &[&str])] = &[
         ("Always", 0, 1, &["start a 1"]),
+        ("Always", 1, 0, &["start a 1"]),
         ("OnFailure", 0, 1, &["start b 1"]),
         ("OnFailure", 0, 0, &["stop sandbox"]),
         ("Never", 0, 1, &["stop sandbox"]),
