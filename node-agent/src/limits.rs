@@ -90,7 +90,8 @@ pub const REPLACEMENT_UNREPORTED: Duration = Duration::from_secs(1);
 pub const REPLACEMENT_KILL_WAIT: Duration = Duration::from_secs(60);
 /// Poll interval during that wait.
 pub const REPLACEMENT_POLL: Duration = Duration::from_secs(1);
-/// Retry delay after a failed runtime query.
+/// Delay before a pod is observed again: after a failed runtime query or container run, and while its claims
+/// are being unprepared.
 pub const OBSERVE_RETRY: Duration = Duration::from_secs(1);
 /// Backward clock jumps up to this size are ignored and only lengthen waits.
 pub const CLOCK_STEP_IGNORED: Duration = Duration::from_secs(1);

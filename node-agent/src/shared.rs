@@ -101,7 +101,7 @@ pub struct Shared {
     pub allocations: Allocations,
     /// Container termination counters.
     pub terminations: Terminations,
-    /// Whether the runtime lists its containers.
+    /// Whether relists succeed. The node is not ready if they keep failing.
     pub relist_health: RelistHealth,
     /// Exclusive CPU assignments.
     pub cpus: cpu::Cpus,

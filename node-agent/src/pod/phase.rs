@@ -34,7 +34,7 @@ impl Phase {
     }
 }
 
-/// How far a pod has come, apart from its containers' statuses.
+/// The inputs of a pod's phase other than its container statuses.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
     /// Whether a regular container has been created in the current sandbox.

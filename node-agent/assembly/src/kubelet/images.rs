@@ -7,9 +7,9 @@ use node_agent::{ImageGc, ImagePulls, LogRotation, limits};
 use super::period;
 use crate::{Error, Options};
 
-/// The kubelet's `registryPullQPS`, which applies here once `registryBurst` is set.
+/// The kubelet's default `registryPullQPS`, which applies here once `registryBurst` is set.
 const PULLS_PER_SECOND: u32 = 5;
-/// The kubelet's `registryBurst`.
+/// The kubelet's default `registryBurst`.
 const PULL_BURST: u32 = 10;
 
 pub(super) fn garbage_collection(of: &Options) -> Result<ImageGc, Error> {

@@ -251,7 +251,7 @@ impl Repository {
     /// Sends a request, and repeats it after a failure that is likely to be brief.
     async fn execute(&self, request: Request) -> reqwest::Result<Response> {
         let client = self.loopback.as_ref().filter(|_| is_loopback(request.url())).unwrap_or(&self.client);
-        // A mirror has a successor, and so has HTTPS on a loopback address.
+        // Another endpoint is tried after a mirror, and plain HTTP after HTTPS on a loopback address.
         let is_last_resort = !self.endpoint.is_listed && !is_loopback(&self.endpoint.url);
         let mut last_status = None;
         for failures in 1..REGISTRY_ATTEMPTS_MAX {

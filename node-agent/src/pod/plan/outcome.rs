@@ -91,7 +91,7 @@ impl Memory {
             }
             Outcome::TornDown(Err(why)) => (limits::SETUP_RETRY, not_killed(chain(why))),
             Outcome::Resized(_, Err(_)) | Outcome::OverAttachmentLimit(_) => (limits::SETUP_RETRY, None),
-            // After a success too, because the watch takes a moment to report the removal.
+            // Also wait after a success, because the watch reports the removal with a delay.
             Outcome::Deleted(_) => (limits::DELETE_RETRY, None),
             Outcome::Started(name, outcome) => {
                 self.record_start(name, outcome.as_ref().err(), now);

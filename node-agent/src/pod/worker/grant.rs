@@ -24,7 +24,7 @@ use crate::{
 /// The progress of a new pod's admission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
-    /// The pod was rejected based on cached state.
+    /// Cached state would reject the pod, so admission must be repeated with the current state.
     Unconfirmed,
     /// The pod has its resources, but the pods that it preempted still use them.
     Preempting,
@@ -106,7 +106,7 @@ impl Worker {
                 self.wait(after(shared.clock.now(), limits::ADMISSION_RECHECK)).await;
                 continue;
             }
-            // Without a checkpoint or a status, an agent that restarted earlier preempts the pods again.
+            // Checkpoint only now, so that an agent that restarts during the wait repeats the preemption.
             self.admission = Admission::Decided;
             self.save();
         }
