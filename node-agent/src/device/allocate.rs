@@ -104,6 +104,9 @@ async fn assign(
         let too_few = Error::Unavailable(resource.to_owned(), count, pool.available().len());
         let ids = pool.take(role, count, &preferred).ok_or(too_few)?;
         let response = STANDARD.encode(plugin.allocate(&ids).await?.encode_to_vec());
+        assignment
+            .numa_nodes
+            .extend(ids.iter().map(|id| (id.clone(), shared.devices.numa_nodes(resource, id))));
         assignment.containers.insert(container.name.clone(), AssignedDevices { ids, response });
     }
     Ok(assignment)

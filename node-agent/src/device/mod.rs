@@ -96,6 +96,9 @@ struct Assignment {
     /// Whether the plugin requires `PreStartContainer` before each container start.
     pre_start: bool,
     containers: BTreeMap<String, AssignedDevices>,
+    /// The NUMA nodes of each device at the time of allocation.
+    #[serde(default)]
+    numa_nodes: BTreeMap<String, Vec<i64>>,
 }
 
 /// The devices of one extended resource that are assigned to a container.
@@ -145,13 +148,15 @@ impl Plugins {
         self.resources.borrow().iter().map(|(name, of)| (name.clone(), of.healthy.clone())).collect()
     }
 
-    /// Returns the NUMA nodes that a device is attached to.
+    /// Returns the NUMA nodes that a device is attached to. Those of an assigned device are known even if its
+    /// plugin has not registered yet, or no longer lists it.
     pub fn numa_nodes(&self, resource: &str, id: &str) -> Vec<i64> {
-        self.resources
-            .borrow()
-            .get(resource)
-            .and_then(|of| of.numa_nodes.get(id).cloned())
-            .unwrap_or_default()
+        let listed = self.resources.borrow().get(resource).and_then(|of| of.numa_nodes.get(id).cloned());
+        let assigned = || {
+            self.assigned
+                .with_all(|pods| pods.values().find_map(|has| has.get(resource)?.numa_nodes.get(id).cloned()))
+        };
+        listed.or_else(assigned).unwrap_or_default()
     }
 
     /// Subscribes to changes in devices or their health.

@@ -41,6 +41,7 @@ pub async fn a_plugin_gives_each_device_to_one_pod(stage: &mut Stage) {
     stage.create_pod("greedy", requesting("3")).await;
     let refused = stage.wait_for_pod("greedy", "refused", |pod| phase(pod) == "Failed").await.status.unwrap();
     assert_eq!(refused.reason.as_deref(), Some("UnexpectedAdmissionError"), "{refused:?}");
+    assert_eq!(resources_of(stage, "first").await.devices[0].topology.as_ref().unwrap().nodes[0].id, 1);
     let wrong = plugin.start(&stage.path("agent/device-plugins"), "cpu").await.unwrap_err();
     assert!(wrong.message().contains("\"cpu\" is invalid"), "{wrong}");
     let running = register(stage, &plugin).await;
