@@ -73,8 +73,9 @@ impl PodResourcesLister for Service {
             .into_iter()
             .chain(self.pods.list())
             .find(|pod| spec::name(pod) == name && spec::namespace(pod) == namespace);
+        // Clients are written for the kubelet, which sets no status code.
         let pod =
-            pod.ok_or_else(|| Status::not_found(format!("pod {name} in namespace {namespace} not found")))?;
+            pod.ok_or_else(|| Status::unknown(format!("pod {name} in namespace {namespace} not found")))?;
         Ok(Response::new(v1::GetPodResourcesResponse { pod_resources: Some(self.of_pod(&pod)) }))
     }
 }

@@ -63,6 +63,7 @@ pub async fn a_plugin_gives_each_device_to_one_pod(stage: &mut Stage) {
     wait_for_event(stage, "missing:1").await;
     assert_eq!(resources_of(stage, "early").await.devices[0].device_ids, ["c"]);
     remove(stage, &["early"]).await;
+    assert_eq!(get_resources(stage, "absent").await.unwrap_err().code(), tonic::Code::Unknown);
     stage.run_pod("third", requesting("2")).await;
     assert_eq!(stage.exec("third", "c", "echo $ZEROS").await, "a,c\n");
     drop(running);
@@ -139,10 +140,14 @@ pub async fn remove(stage: &Stage, pods: &[&str]) {
 
 /// Queries the pod resources API for a pod's container.
 pub async fn resources_of(stage: &Stage, pod: &str) -> v1::ContainerResources {
+    get_resources(stage, pod).await.unwrap().pod_resources.unwrap().containers.remove(0)
+}
+
+async fn get_resources(stage: &Stage, pod: &str) -> Result<v1::GetPodResourcesResponse, tonic::Status> {
     let mut client =
         PodResourcesListerClient::new(socket::channel(&stage.path("agent/pod-resources/kubelet.sock")));
     let request = v1::GetPodResourcesRequest { pod_name: pod.into(), pod_namespace: "default".into() };
-    Box::pin(client.get(request)).await.unwrap().into_inner().pod_resources.unwrap().containers.remove(0)
+    Box::pin(client.get(request)).await.map(tonic::Response::into_inner)
 }
 
 fn phase(pod: &Pod) -> &str {
