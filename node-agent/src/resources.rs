@@ -70,7 +70,9 @@ fn pod_level_request(pod: &Pod, resource: &str) -> Option<Quantity> {
 
 /// Returns a container's effective limit: its own, or else the pod-level limit.
 pub fn limit(pod: &Pod, container: &Container, resource: &str) -> Option<Quantity> {
-    spec::limit(container, resource).filter(|q| !q.is_zero()).or_else(|| pod_level_limit(pod, resource))
+    // Zero means no limit, except for huge pages.
+    let is_set = |q: &Quantity| !q.is_zero() || resource.starts_with(HUGE_PAGES);
+    spec::limit(container, resource).filter(is_set).or_else(|| pod_level_limit(pod, resource))
 }
 
 /// Computes the QoS class, matching the API server's `status.qosClass`. Pod-level resources take precedence
@@ -310,6 +312,16 @@ mod tests {
     fn a_best_effort_pod_has_the_least_weight_even_with_overhead() {
         let spec = json!({"overhead": {"cpu": "250m"}, "containers": [{"name": "web"}]});
         assert_eq!(of_pod(&serde_json::from_value(json!({ "spec": spec })).unwrap()).cpu_shares, 2);
+    }
+
+    #[test]
+    fn a_container_can_opt_out_of_the_huge_pages_of_its_pod() {
+        for (own, bytes) in [(json!({}), 4 << 20), (json!({"hugepages-2Mi": "0"}), 0)] {
+            let spec = json!({"resources": {"limits": {"hugepages-2Mi": "4Mi"}},
+                "containers": [{"name": "web", "resources": {"limits": own}}]});
+            let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
+            assert_eq!(super::limit(&pod, &spec::regular(&pod)[0], "hugepages-2Mi").unwrap().units(), bytes);
+        }
     }
 
     #[test]
