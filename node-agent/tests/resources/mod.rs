@@ -25,7 +25,7 @@ pub async fn a_guaranteed_pod_has_a_cpu_to_itself(stage: &mut Stage) {
         ..Options::default()
     };
     stage.stop_agent().await;
-    stage.start_agent_with(settings);
+    stage.start_agent_with(settings.clone());
     let cpus_of = async |stage: &Stage, name: &str| {
         let line = stage.exec(name, "c", "grep Cpus_allowed_list /proc/1/status").await;
         set::parse(line.split_once(':').unwrap().1).unwrap()
@@ -49,6 +49,15 @@ pub async fn a_guaranteed_pod_has_a_cpu_to_itself(stage: &mut Stage) {
         .wait_for("others are back", async |stage| (cpus_of(stage, "shared").await == all).then_some(()))
         .await;
     remove(stage, &["shared"]).await;
+
+    // A pod that started before the policy was enabled also gets its CPU.
+    stage.stop_agent().await;
+    stage.start_agent();
+    stage.run_pod("older", pod(json!({"limits": {"cpu": "1", "memory": "64Mi"}}))).await;
+    stage.stop_agent().await;
+    stage.start_agent_with(settings);
+    stage.wait_for("it is pinned", async |stage| (cpus_of(stage, "older").await == own).then_some(())).await;
+    remove(stage, &["older"]).await;
 }
 
 pub async fn a_soft_threshold_evicts_with_grace(stage: &mut Stage) {

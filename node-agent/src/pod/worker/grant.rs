@@ -61,6 +61,10 @@ impl Worker {
         }
         if has_begun {
             self.shared.devices.keep(&self.uid, &self.pod);
+            // The pod has no exclusive CPUs yet if the `static` policy was enabled after it started.
+            if let Err(error) = self.shared.cpus.admit(&self.uid, &self.pod) {
+                warn!(%error, "a running pod cannot get exclusive CPUs");
+            }
             return self.shared.allocations.keep(&self.uid, &self.pod);
         }
         let node = self.shared.cached_node();
