@@ -22,6 +22,7 @@ pub mod topology;
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -64,6 +65,8 @@ pub struct Cpus {
     topology: Topology,
     reserved: CpuSet,
     assigned: Checkpoints<Assignment>,
+    /// Serializes assignments, because pods that wait for CPUs retry concurrently.
+    choosing: Mutex<()>,
     /// Notified when the shared pool changes.
     changed: Notify,
 }
@@ -89,11 +92,19 @@ impl Cpus {
             reserved = taken.ok_or_else(|| Error::Options(why.into()))?;
         }
         let assigned = Checkpoints::load(options.pods_dir(), "cpus.json");
-        Ok(Self { policy: options.cpu_manager_policy, topology, reserved, assigned, changed: Notify::new() })
+        Ok(Self {
+            policy: options.cpu_manager_policy,
+            topology,
+            reserved,
+            assigned,
+            choosing: Mutex::default(),
+            changed: Notify::new(),
+        })
     }
 
-    /// Assigns exclusive CPUs to a new pod. Callers must admit pods serially.
+    /// Assigns exclusive CPUs to a pod, unless it already has them.
     pub fn admit(&self, uid: &str, pod: &Pod) -> Result<(), AdmitError> {
+        let _turn = self.choosing.lock();
         if self.policy == Policy::None || self.assigned.contains(uid) {
             return Ok(());
         }
@@ -228,6 +239,18 @@ mod tests {
         cpus.release("a");
         cpus.admit("b", &large).unwrap();
         assert_eq!(of("b", &["three", "debug"]), ["1-3", "0,4-5"]);
+    }
+
+    #[test]
+    fn pods_that_are_admitted_concurrently_get_different_cpus() {
+        let dir = tempfile::tempdir().unwrap();
+        let cpus = &load(&dir, Policy::Static, "0").unwrap();
+        std::thread::scope(|scope| {
+            for uid in ["a", "b", "c", "d", "e"] {
+                scope.spawn(move || cpus.admit(uid, &pod(&[], &[container("one", "1")])).unwrap());
+            }
+        });
+        assert_eq!(set::format(&cpus.shared_pool()), "0");
     }
 
     #[test]
