@@ -5,6 +5,7 @@
 //! | propagates to the host (`rshared`) | It would keep all mounts shared with the host, so its mounts below any volume would also appear on the host. |
 //! | the host's `/dev` at `/dev` | It creates links and devices there, and removes `ptmx`, even if the directory is the host's. |
 //! | at a default device, such as `/dev/random` | It always creates that device, and fails if the path exists. |
+//! | at a standard stream, such as `/dev/stdout` | It always creates that link, and fails if the path exists. |
 //!
 //! For example, CSI drivers need `rshared` mounts and the host's `/dev`.
 
@@ -27,6 +28,9 @@ const PROPAGATION: [(&str, MountPropagationFlags); 3] = [
     ("rshared", MountPropagationFlags::SHARED),
 ];
 
+/// The links to the standard streams. Some pods name one as their `terminationMessagePath`.
+const STREAM_LINKS: [&str; 3] = ["/dev/stdin", "/dev/stdout", "/dev/stderr"];
+
 /// A container's bind mounts in order, each with a clone of its source if this module attaches it.
 #[derive(Debug)]
 pub struct Overmounts(Vec<(PathBuf, Option<Copy>)>);
@@ -35,7 +39,7 @@ impl Overmounts {
     /// Extracts the mounts that libcontainer cannot create from an OCI spec. Leaves placeholders, so that
     /// libcontainer still creates the mount points.
     pub fn take_from(document: &mut Spec) -> Result<Self> {
-        let (mut all, mut kept) = (Vec::new(), Vec::new());
+        let (mut all, mut kept, mut has_dev_volume) = (Vec::new(), Vec::new(), false);
         for mount in document.mounts_mut().take().unwrap_or_default() {
             let Some((destination, source)) = as_bind(&mount) else {
                 kept.push(mount);
@@ -45,9 +49,12 @@ impl Overmounts {
             let (_, how) = PROPAGATION.into_iter().find(|(name, _)| has(name)).unwrap_or(PROPAGATION[0]);
             if destination == Path::new("/dev") {
                 kept.push(mounts::mount("/dev", "tmpfs", "tmpfs", &["nosuid", "mode=755"]));
-            } else if default_devices().iter().any(|device| device.path() == destination) {
-                // No placeholder is needed: the device node that libcontainer creates serves as the mount
-                // point.
+                has_dev_volume = true;
+            } else if default_devices().iter().any(|device| device.path() == destination)
+                || (is_stream_link(destination) && !has_dev_volume)
+            {
+                // No placeholder is needed: libcontainer's device node serves as the mount point, and `apply`
+                // replaces its link. The links in a volume at `/dev`, which may be the host's, must stay.
             } else if how == MountPropagationFlags::SHARED {
                 kept.push(bind(destination, source, &["bind", "rprivate"]));
             } else {
@@ -76,6 +83,11 @@ impl Overmounts {
         let mut covered: Vec<PathBuf> = Vec::new();
         let mut steps = Vec::new();
         for (destination, ours) in self.0.iter().skip_while(|(_, ours)| ours.is_none()) {
+            if is_stream_link(destination) {
+                fs::remove_file(destination)
+                    .and_then(|()| create_mount_point(Path::new("/"), destination, false))
+                    .map_err(Error::file("replacing the link", destination))?;
+            }
             // Resolve symlinks: in most images, `/var/run` is a link to `/run`.
             let place = fs::canonicalize(destination).map_err(Error::file("finding", destination))?;
             let again = if ours.is_some() {
@@ -96,6 +108,10 @@ impl Overmounts {
         }
         Ok(())
     }
+}
+
+fn is_stream_link(path: &Path) -> bool {
+    STREAM_LINKS.iter().any(|link| path == Path::new(link))
 }
 
 /// Whether a volume already provides a device. runc skips such a device, but libcontainer would fail to create

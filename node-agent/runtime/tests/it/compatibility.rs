@@ -25,10 +25,11 @@ fn a_volume_can_replace_a_device() {
         config.mounts = vec![
             host_mount("/dev/kmsg", Path::new("/dev/kmsg")),
             host_mount("/dev/random", &node.path("file")),
+            host_mount("/dev/stderr", &node.path("file")),
         ];
         let id = node.run_container(pod, config).await;
-        let script = "test -c /dev/kmsg && test -f /dev/random && cat /dev/random";
-        assert_eq!(node.exec(&id, &["sh", "-c", script]).await, ("text".into(), 0));
+        let script = "test -c /dev/kmsg && test -f /dev/random && cat /dev/random /dev/stderr";
+        assert_eq!(node.exec(&id, &["sh", "-c", script]).await, ("texttext".into(), 0));
     });
 }
 
