@@ -300,7 +300,8 @@ fn test((condition, lower_only): &Test) -> Vec<Instruction> {
         Operator::ScmpCmpGe => Instruction(IF_GREATER_OR_EQUAL, 0, FAIL, lower),
         Operator::ScmpCmpLt => Instruction(IF_GREATER_OR_EQUAL, FAIL, 0, lower),
         Operator::ScmpCmpMaskedEq => {
-            let (wanted_upper, wanted_lower) = halves(value_two);
+            // As in libseccomp, the mask applies to both sides.
+            let (wanted_upper, wanted_lower) = halves(value_two & value);
             let of = |load, mask, wanted| {
                 [load, Instruction(AND, 0, 0, mask), Instruction(IF_EQUAL, 0, FAIL, wanted)]
             };
@@ -499,7 +500,8 @@ mod tests {
             (Operator::ScmpCmpMaskedEq, |a| a & BIG == 4 << 32 | 1),
         ];
         for (op, holds) in table {
-            let condition = LinuxSeccompArgBuilder::default().op(op).value(BIG).value_two(4_u64 << 32 | 1);
+            // The second value has bits outside the mask.
+            let condition = LinuxSeccompArgBuilder::default().op(op).value(BIG).value_two(6_u64 << 32 | 9);
             let mut rule = profile::rule(&["read"], Action::ScmpActAllow);
             rule.set_args(Some(vec![condition.build().unwrap()]));
             let profile = profile::deny_except(vec![rule]);
