@@ -150,9 +150,15 @@ impl Helper {
     /// Returns the command's PID after the exec helper has exited. The command briefly had access to the
     /// reply pipe and could have forged the reply, so the caller must verify the PID.
     pub fn outcome(mut self) -> Result<i32> {
-        let mut text = String::new();
-        let read = (&mut self.message).take(MESSAGE_BYTES_MAX).read_to_string(&mut text);
-        read.map_err(Error::system("reading from the exec helper"))?;
+        // Do not wait for the pipe to close: the container can stop the command before its exec.
+        rustix::io::ioctl_fionbio(&self.message, true).map_err(Error::system("setting flags"))?;
+        let mut bytes = Vec::new();
+        if let Err(error) = (&mut self.message).take(MESSAGE_BYTES_MAX).read_to_end(&mut bytes)
+            && error.kind() != std::io::ErrorKind::WouldBlock
+        {
+            return Err(Error::system("reading from the exec helper")(error));
+        }
+        let text = String::from_utf8_lossy(&bytes).into_owned();
         match text.strip_prefix("pid ").map(str::parse) {
             Some(Ok(pid)) => Ok(pid),
             _ if text.is_empty() => {
@@ -288,4 +294,19 @@ const PTS_MAJOR: u32 = 136;
 fn device(of: &OwnedFd) -> Result<(u32, u32)> {
     let status = rustix::fs::fstat(of).map_err(Error::system("inspecting a terminal"))?;
     Ok((rustix::fs::major(status.st_rdev), rustix::fs::minor(status.st_rdev)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_pipe_that_stays_open_does_not_block_the_shim() {
+        for (reply, expected) in [("pid 7", Some(7)), ("", None)] {
+            let (read, write) = pipe().unwrap();
+            rustix::io::write(&write, reply.as_bytes()).unwrap();
+            let helper = Helper { pid: 0, message: File::from(read), document: None };
+            assert_eq!(helper.outcome().ok(), expected);
+        }
+    }
 }
