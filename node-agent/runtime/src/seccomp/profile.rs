@@ -92,6 +92,7 @@ mod tests {
     fn a_profile_that_cannot_be_enforced_is_refused() {
         for text in [
             r#"{"syscalls": []}"#,
+            r#"{"defaultAction": "SCMP_ACT_LOG", "syscalls": [{"name": "read", "action": "SCMP_ACT_KILL"}]}"#,
             r#"{"defaultAction": "SCMP_ACT_NOTIFY"}"#,
             r#"{"defaultAction": "SCMP_ACT_LOG", "syscalls": [{"names": ["read"]}]}"#,
             r#"{"defaultAction": "SCMP_ACT_LOG", "syscalls": [{"names": ["read"], "action": "SCMP_ACT_NOTIFY"}]}"#,
