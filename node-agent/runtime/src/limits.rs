@@ -269,6 +269,10 @@ pub const LAYER_DIRECTORY_PATH_BYTES_MAX: usize = 32 << 20;
 /// Maximum chain of symlinks whose missing targets are created for an entry. Linux follows 40.
 pub const LAYER_DANGLING_LINKS_MAX: usize = 40;
 
+/// Maximum window of a zstd stream, which is held in memory, as in containerd. Large images use
+/// `zstd --long`, and the library's default is only 128 MiB.
+pub const LAYER_ZSTD_WINDOW_BYTES_MAX: u32 = 512 << 20;
+
 /// Maximum directory depth in a layer.
 pub const LAYER_DEPTH_MAX: usize = 256;
 

@@ -112,7 +112,9 @@ pub fn decompress<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> 
     Ok(if is_gzip {
         Box::new(flate2::read::MultiGzDecoder::new(whole))
     } else if is_zstd {
-        Box::new(zstd::stream::read::Decoder::new(whole)?)
+        let mut decoder = zstd::stream::read::Decoder::new(whole)?;
+        decoder.window_log_max(limits::LAYER_ZSTD_WINDOW_BYTES_MAX.ilog2())?;
+        Box::new(decoder)
     } else {
         Box::new(whole)
     })

@@ -81,7 +81,10 @@ fn compressed_layers_are_recognised() {
     gzip.write_all(&layer).unwrap();
     let frame = zstd::encode_all(&layer[..], 1).unwrap();
     let after_skippable = [&b"\x50\x2a\x4d\x18\0\0\0\0"[..], &frame[..]].concat();
-    for packed in [gzip.finish().unwrap(), frame, after_skippable] {
+    // A frame with a window of 512 MiB and one uncompressed block.
+    let block = (layer.len() * 8 + 1).to_le_bytes();
+    let long_window = [&b"\x28\xb5\x2f\xfd\0\x98"[..], &block[..3], &layer[..]].concat();
+    for packed in [gzip.finish().unwrap(), frame, after_skippable, long_window] {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(unpack::unpack(&packed[..], directory.path()).unwrap().diff_id, digest_of(&layer));
         assert_eq!(std::fs::read_to_string(directory.path().join("file")).unwrap(), "content");
