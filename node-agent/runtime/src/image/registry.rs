@@ -303,9 +303,12 @@ impl Repository {
                 Ok(response) => {
                     let bytes = body(response, REGISTRY_MESSAGE_BYTES_MAX).await?;
                     let parsed: Value = api::json::from_slice(&bytes).unwrap_or_default();
-                    let token = ["access_token", "token"]
-                        .into_iter()
-                        .find_map(|key| parsed[key].as_str().filter(|it| !it.is_empty()));
+                    // Go clients accept keys in any case.
+                    let token = ["access_token", "token"].into_iter().find_map(|wanted| {
+                        let (_, value) =
+                            parsed.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(wanted))?;
+                        value.as_str().filter(|it| !it.is_empty())
+                    });
                     return Ok(token.map(|token| format!("Bearer {token}")));
                 }
                 Err(error) => refusal = refusal.or(Some(error)),

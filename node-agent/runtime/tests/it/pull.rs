@@ -148,7 +148,7 @@ async fn serve_with_tokens(listener: TcpListener, requests: &Mutex<Vec<String>>)
         let body = match path[..] {
             // ann:secret
             [_, _] => {
-                request.contains("Basic YW5uOnNlY3JldA==").then(|| br#"{"token":"good"}"#.to_vec()).ok_or(401)
+                request.contains("Basic YW5uOnNlY3JldA==").then(|| br#"{"Token":"good"}"#.to_vec()).ok_or(401)
             }
             _ if !request.contains("Bearer good") => Err(401),
             [.., "manifests", "1" | "3"] => {
