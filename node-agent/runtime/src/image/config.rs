@@ -167,7 +167,7 @@ pub struct RootFs {
     #[serde(rename = "type", default)]
     pub kind: String,
     /// The digest of each uncompressed layer.
-    #[serde(deserialize_with = "nullable")]
+    #[serde(default, deserialize_with = "nullable")]
     pub diff_ids: Vec<String>,
 }
 
@@ -246,6 +246,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_image_without_layers_may_omit_their_digests() {
+        let config: ImageConfig = serde_json::from_value(json!({"rootfs": {"type": "layers"}})).unwrap();
+        assert!(config.rootfs.diff_ids.is_empty());
+    }
 
     #[test]
     fn the_baseline_platform_is_preferred_wherever_it_is_listed() {
