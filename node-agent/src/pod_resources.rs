@@ -11,7 +11,7 @@ use proto::pod_resources::{
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
-use tower::BoxError;
+use tower::{BoxError, util::MapRequestLayer};
 use tracing::warn;
 
 use crate::{
@@ -28,13 +28,22 @@ pub async fn run(shared: Arc<Shared>, pods: Informer<Pod>, shutdown: Cancellatio
         let path = shared.options.kubelet_dir().join("pod-resources/kubelet.sock");
         let incoming = socket::listen(&path)?;
         let service = PodResourcesListerServer::new(Service { shared, pods });
-        let server = tonic::transport::Server::builder().add_service(service);
+        let server =
+            tonic::transport::Server::builder().layer(MapRequestLayer::new(to_v1)).add_service(service);
         server.serve_with_incoming(incoming).await.map_err(BoxError::from)
     };
     if let Some(ended) = shutdown.run_until_cancelled(Box::pin(serve)).await {
         warn!(error = ended.err(), "the pod resources API is not served on this node");
         shutdown.cancelled().await;
     }
+}
+
+/// Routes the only call of `v1alpha1`, which older GPU exporters use, to `v1`, whose messages extend its own.
+fn to_v1(mut request: http::Request<tonic::body::Body>) -> http::Request<tonic::body::Body> {
+    if request.uri().path() == "/v1alpha1.PodResourcesLister/List" {
+        *request.uri_mut() = http::Uri::from_static("/v1.PodResourcesLister/List");
+    }
+    request
 }
 
 struct Service {

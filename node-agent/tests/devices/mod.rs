@@ -62,6 +62,7 @@ pub async fn a_plugin_gives_each_device_to_one_pod(stage: &mut Stage) {
     stage.create_pod("early", early).await;
     wait_for_event(stage, "missing:1").await;
     assert_eq!(resources_of(stage, "early").await.devices[0].device_ids, ["c"]);
+    assert!(Box::pin(list_in_v1alpha1(stage)).await.pod_resources.iter().any(|pod| pod.name == "early"));
     remove(stage, &["early"]).await;
     assert_eq!(get_resources(stage, "absent").await.unwrap_err().code(), tonic::Code::Unknown);
     stage.run_pod("third", requesting("2")).await;
@@ -148,6 +149,15 @@ async fn get_resources(stage: &Stage, pod: &str) -> Result<v1::GetPodResourcesRe
         PodResourcesListerClient::new(socket::channel(&stage.path("agent/pod-resources/kubelet.sock")));
     let request = v1::GetPodResourcesRequest { pod_name: pod.into(), pod_namespace: "default".into() };
     Box::pin(client.get(request)).await.map(tonic::Response::into_inner)
+}
+
+async fn list_in_v1alpha1(stage: &Stage) -> v1::ListPodResourcesResponse {
+    let channel = socket::channel(&stage.path("agent/pod-resources/kubelet.sock"));
+    let mut client = tonic::client::Grpc::new(channel);
+    client.ready().await.unwrap();
+    let path = http::uri::PathAndQuery::from_static("/v1alpha1.PodResourcesLister/List");
+    let request = tonic::Request::new(v1::ListPodResourcesRequest {});
+    client.unary(request, path, tonic_prost::ProstCodec::default()).await.unwrap().into_inner()
 }
 
 fn phase(pod: &Pod) -> &str {
