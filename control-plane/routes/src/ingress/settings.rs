@@ -186,7 +186,7 @@ fn affinity(of: &mut Annotations<'_>) -> Option<Affinity> {
     let plain =
         |value: &str| (is_header(value) && !value.contains([';', '=', ' '])).then(|| value.to_owned());
     let mut attributes = "; HttpOnly".to_owned();
-    let expires = of.parse::<u64>("session-cookie-expires");
+    let expires = of.parse::<i64>("session-cookie-expires");
     attributes.extend(of.parse("session-cookie-max-age").or(expires).map(|age| format!("; Max-Age={age}")));
     attributes.extend(of.read("session-cookie-domain", plain).map(|domain| format!("; Domain={domain}")));
     attributes.extend(of.read("session-cookie-samesite", plain).map(|mode| format!("; SameSite={mode}")));

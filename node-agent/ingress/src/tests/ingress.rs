@@ -130,6 +130,11 @@ async fn a_cookie_pins_a_client_while_its_pod_exists() {
     };
     let moved = eventually("another pod", moved).await;
     assert!(moved.code == 200 && moved.header("set-cookie").starts_with("route="), "{moved:?}");
+
+    site.pod("old").await;
+    site.ingress("old", "b.io/", "old", &[("affinity", "cookie"), ("session-cookie-max-age", "-1")]).await;
+    let expired = site.until("b.io/", 200).await;
+    assert!(expired.header("set-cookie").ends_with("; Max-Age=-1"), "{expired:?}");
 }
 
 #[tokio::test]
