@@ -166,6 +166,7 @@ async fn logs_and_exec_reach_it(stage: &mut Stage) {
     }
     let (code, text) = stage.fetch("/containerLogs/default/web/none", &[]).await;
     assert_eq!(code, 404, "{text}");
+    assert_eq!((stage.post("/pods").await, stage.post("/none").await), (405, 404));
     let upgrade = [
         ("connection", "Upgrade"),
         ("upgrade", "websocket"),

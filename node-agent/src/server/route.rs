@@ -160,6 +160,9 @@ impl Routes {
             }
             ["portForward", namespace, pod] => self.port_forward(request, namespace, pod, "").await,
             ["portForward", namespace, pod, uid] => self.port_forward(request, namespace, pod, uid).await,
+            ["pods"] | ["stats", "summary"] | ["logs", ..] | ["containerLogs", _, _, _] => {
+                Err(Fault::new(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed"))
+            }
             _ => Err(Fault::new(StatusCode::NOT_FOUND, "404 page not found")),
         };
         outcome.unwrap_or_else(|fault| text(fault.code, fault.message))

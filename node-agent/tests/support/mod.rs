@@ -208,7 +208,7 @@ impl Stage {
 
     pub async fn get_page(&self, ip: &str) -> String {
         let stream = TcpStream::connect((ip, 8080)).await.unwrap();
-        let (code, page) = exchange(stream, "/", &[]).await;
+        let (code, page) = exchange(stream, "GET", "/", &[]).await;
         assert_eq!(code, 200);
         page
     }
@@ -216,11 +216,15 @@ impl Stage {
     /// Sends a request to the agent as the API server. After a protocol upgrade, returns the stream's
     /// contents.
     pub async fn fetch(&self, path: &str, headers: &[(&str, &str)]) -> (u16, String) {
-        exchange(self.connect(&self.client_tls).await, path, headers).await
+        exchange(self.connect(&self.client_tls).await, "GET", path, headers).await
+    }
+
+    pub async fn post(&self, path: &str) -> u16 {
+        exchange(self.connect(&self.client_tls).await, "POST", path, &[]).await.0
     }
 
     pub async fn fetch_anonymously(&self, path: &str) -> u16 {
-        exchange(self.connect(&self.anonymous_tls).await, path, &[]).await.0
+        exchange(self.connect(&self.anonymous_tls).await, "GET", path, &[]).await.0
     }
 
     /// Opens idle connections from a second address, until the agent refuses one or `count` are open.
@@ -278,13 +282,13 @@ impl Stage {
     }
 }
 
-async fn exchange<S>(stream: S, path: &str, headers: &[(&str, &str)]) -> (u16, String)
+async fn exchange<S>(stream: S, method: &str, path: &str, headers: &[(&str, &str)]) -> (u16, String)
 where
     S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin + Send + 'static,
 {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     tokio::spawn(connection.with_upgrades());
-    let mut request = http::Request::get(path).header("host", "agent");
+    let mut request = http::Request::builder().method(method).uri(path).header("host", "agent");
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
