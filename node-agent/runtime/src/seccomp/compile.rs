@@ -175,6 +175,8 @@ type Found = (Vec<(Vec<Test>, u32)>, Option<u32>);
 /// Returns the verdict for each system call in the profile. Conditional rules apply in order, and an
 /// unconditional rule is the fallback.
 fn verdicts(profile: &Profile, architecture: Architecture, default: u32) -> Result<BTreeMap<u32, Verdict>> {
+    // A 64-bit process can make 32-bit calls. The filter then sees upper bits that the call ignores.
+    let is_32_bit = matches!(architecture, Architecture::X86 | Architecture::Arm);
     let mut found: BTreeMap<u32, Found> = BTreeMap::new();
     for rule in profile.syscalls().iter().flatten() {
         let action = result(rule.action(), rule.errno_ret());
@@ -191,7 +193,7 @@ fn verdicts(profile: &Profile, architecture: Architecture, default: u32) -> Resu
         {
             let (rules, otherwise) = found.entry(number).or_default();
             let halves = HALVES.iter().find(|(call, _)| call == name).map_or(&[][..], |(_, halves)| halves);
-            let tests = conditions.iter().map(|c| (*c, halves.contains(&c.index())));
+            let tests = conditions.iter().map(|c| (*c, is_32_bit || halves.contains(&c.index())));
             let tests: Vec<Test> = tests.collect();
             if tests.is_empty() {
                 otherwise.get_or_insert(action);
@@ -430,6 +432,16 @@ mod tests {
         }
         let mut names = profile.syscalls().iter().flatten().flat_map(Rule::names);
         assert!(names.all(|name| name != "file_setattr"));
+    }
+
+    #[test]
+    fn upper_bits_do_not_hide_an_argument_of_a_32_bit_call() {
+        let text = br#"{"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [
+            {"names": ["umask"], "action": "SCMP_ACT_ERRNO", "args": [{"value": 7, "op": "SCMP_CMP_EQ"}]}]}"#;
+        let program = block(&profile::parse(text).unwrap(), Architecture::X86).unwrap();
+        let umask = number(Architecture::X86, "umask").unwrap();
+        let verdicts = [7, 1 << 32 | 7, 8].map(|mask| run(&program, 0, umask, [mask, 0, 0, 0, 0, 0]));
+        assert_eq!(verdicts, [REFUSE, REFUSE, ALLOW]);
     }
 
     #[test]
