@@ -94,7 +94,12 @@ fn allowed(rules: &[LinuxDeviceCgroup]) -> Vec<AllowedDevice> {
         let (_, kind) = KINDS.iter().find(|(kind, _)| rule.typ() == Some(*kind))?;
         Some(AllowedDevice { kind: *kind, major: number(rule.major()), minor: number(rule.minor()), access })
     }));
-    all
+    // One entry must allow the whole request, so the entries for a device share their operations.
+    let combined = |device: &AllowedDevice| {
+        let same = all.iter().filter(|other| AllowedDevice { access: device.access, ..**other } == *device);
+        AllowedDevice { access: same.fold(0, |access, other| access | other.access), ..*device }
+    };
+    all.iter().map(combined).collect()
 }
 
 /// An eBPF instruction (`struct bpf_insn`). `registers` holds the destination in the low nibble and the
@@ -250,6 +255,15 @@ mod tests {
     fn every_container_can_use_the_tun_device() {
         let tun = AllowedDevice { kind: KINDS[1].1, major: Some(10), minor: Some(200), access: ALL };
         assert!(allowed(&[]).contains(&tun));
+    }
+
+    #[test]
+    fn rules_for_the_same_device_add_up() {
+        let rule =
+            |access: &str| json!({"allow": true, "type": "c", "major": 1, "minor": 11, "access": access});
+        let rules: Vec<_> = serde_json::from_value(json!([rule("r"), rule("w")])).unwrap();
+        let both = AllowedDevice { kind: KINDS[1].1, major: Some(1), minor: Some(11), access: 6 };
+        assert!(allowed(&rules).contains(&both));
     }
 
     #[test]
