@@ -176,14 +176,11 @@ impl Layout {
     /// Moves a process into a container's cgroup. `init` is a pidfd for the container's first process.
     ///
     /// On v2, a cgroup that delegates controllers to nested cgroups, as systemd and Docker arrange, cannot
-    /// contain processes. The process then joins the cgroup of `init`, as in runc.
+    /// contain processes. The process then joins the cgroup of `init`, as in runc. It also does if the
+    /// container has moved elsewhere and removed its cgroup.
     pub fn join_container(&self, group: &str, init: BorrowedFd<'_>, pid: u32) -> Result<()> {
-        self.join(group, pid).or_else(|error| match (&error, unified_group_of(init)) {
-            (Error::File { source, .. }, Some(nested))
-                if self.is_unified() && Errno::from_io_error(source) == Some(Errno::BUSY) =>
-            {
-                self.join(&nested, pid)
-            }
+        self.join(group, pid).or_else(|error| match unified_group_of(init) {
+            Some(current) if self.is_unified() => self.join(&current, pid),
             _ => Err(error),
         })
     }

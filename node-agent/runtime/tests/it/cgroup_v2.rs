@@ -45,6 +45,12 @@ fn a_container_with_nested_cgroups_can_be_entered_and_removed() {
         let (inside, _) = node.exec(&id, &["cat", "/proc/self/mountinfo"]).await;
         assert_eq!(cgroup_mount(&inside), cgroup_mount(&mounts));
         assert_eq!(node.exec(&id, &["mkdir", group.join("writable").to_str().unwrap()]).await.1, 0);
+
+        let (original, moved) = (group.with_file_name(&id), group.with_file_name("moved"));
+        fs::create_dir(&moved).unwrap();
+        fs::write(moved.join("cgroup.procs"), node.details(&id).await["pid"].to_string()).unwrap();
+        fs::remove_dir(original).unwrap();
+        assert!(node.exec(&id, &own_group).await.0.ends_with("/nested/moved\n"));
         node.remove_pod(&pod).await;
         assert!(!group.exists());
     });
