@@ -352,8 +352,16 @@ impl Runtime {
         let container = self.container(id)?;
         // A container that exits during a resize must not fail it.
         if container.phase() != Some(Phase::Exited) {
-            let update = spec::resources::with_swap_limit(resources.clone(), &container.limits());
-            self.cgroups.update_container(&container.record.cgroup, &update)?;
+            let apply = |limits| {
+                let update = spec::resources::with_swap_limit(limits, &container.limits());
+                self.cgroups.update_container(&container.record.cgroup, &update)
+            };
+            apply(resources.clone()).inspect_err(|_| {
+                // The status still reports the previous limits, so undo the writes that succeeded.
+                if let Err(error) = apply(container.limits()) {
+                    tracing::warn!(id, error = error.chain(), "cannot restore the limits of a container");
+                }
+            })?;
         }
         let resources = spec::resources::updated(container.limits(), resources);
         record::save_resources(&container.directory, &resources)?;

@@ -353,3 +353,23 @@ fn a_bidirectional_volume_makes_the_root_shared() {
         assert_eq!(node.run_to_exit(pod, config).await.exit_code, 0);
     });
 }
+
+#[test]
+fn a_failed_resize_restores_the_previous_limits() {
+    in_a_pod("undo", async |node, pod| {
+        let limits = |cpu_quota, cpus: &str| {
+            Some(LinuxContainerResources { cpu_quota, cpuset_cpus: cpus.into(), ..Default::default() })
+        };
+        let mut config = shell("main", "sleep 1000");
+        config.linux.get_or_insert_default().resources = limits(50_000, "");
+        let id = node.run_container(pod, config).await;
+        let linux = limits(70_000, "invalid");
+        let request =
+            UpdateContainerResourcesRequest { container_id: id.clone(), linux, ..Default::default() };
+        node.runtime.update_container_resources(request).await.unwrap_err();
+        let group = format!("{}/kubepods/undo/{id}", node.cgroup());
+        let quota = std::fs::read_to_string(format!("/sys/fs/cgroup{group}/cpu.max"))
+            .or_else(|_| std::fs::read_to_string(format!("/sys/fs/cgroup/cpu{group}/cpu.cfs_quota_us")));
+        assert_eq!(quota.unwrap().split_whitespace().next(), Some("50000"));
+    });
+}
