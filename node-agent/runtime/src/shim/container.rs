@@ -428,12 +428,13 @@ impl Shim {
         container.state().start_error.map_or(Ok(()), |why| Err(Error::Shim(why)))
     }
 
-    /// Sends a signal to a container's init process.
+    /// Sends a signal to a container's init process, or SIGKILL to all of its processes.
     pub(super) fn kill(&self, id: &str, signal: i32) -> Result<()> {
         let container = self.container(id)?;
         container.signal(signal)?;
         if signal == nix::sys::signal::Signal::SIGKILL as i32 {
-            self.cgroups.thaw(&container.params.cgroup);
+            // In a shared PID namespace, another process can delay the exit, such as a tracer or FUSE server.
+            self.cgroups.kill(&container.params.cgroup);
         }
         Ok(())
     }
@@ -441,8 +442,7 @@ impl Shim {
     /// Kills a container and releases its kernel resources. Succeeds if it does not exist.
     pub(super) async fn delete(&self, id: &str) -> Result<()> {
         let Ok(container) = self.container(id) else { return Ok(()) };
-        container.signal(nix::sys::signal::Signal::SIGKILL as i32)?;
-        self.cgroups.thaw(&container.params.cgroup);
+        self.kill(id, nix::sys::signal::Signal::SIGKILL as i32)?;
         tokio::time::timeout(KILL_TIMEOUT, container.wait())
             .await
             .map_err(|_| Error::Timeout(format!("container {id} did not exit after SIGKILL")))?;

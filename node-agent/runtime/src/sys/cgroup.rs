@@ -249,7 +249,7 @@ impl Layout {
     }
 
     /// Thaws a cgroup and its descendants. On v1, a frozen process does not exit even on SIGKILL.
-    pub fn thaw(&self, group: &str) {
+    fn thaw(&self, group: &str) {
         if let (Self::PerController(_), Some(directory)) = (self, self.directory("freezer", group)) {
             thaw_tree(&directory);
         }

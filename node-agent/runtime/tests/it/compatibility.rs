@@ -373,3 +373,34 @@ fn a_failed_resize_restores_the_previous_limits() {
         assert_eq!(quota.unwrap().split_whitespace().next(), Some("50000"));
     });
 }
+
+#[test]
+#[expect(unsafe_code, reason = "the tracer attaches between fork and exec")]
+fn killing_a_container_also_kills_a_process_that_delays_its_exit() {
+    use std::os::unix::process::CommandExt;
+
+    use nix::libc;
+    on_a_node("traced", async |node| {
+        let mut sandbox = node.pod("traced");
+        sandbox.linux.as_mut().unwrap().security_context = None;
+        let pod = node.run_pod(&sandbox).await;
+        let id = node.run_container(&pod, shell("main", "exec sleep 1000")).await;
+        let pid = node.details(&id).await["pid"].as_i64().unwrap() as libc::pid_t;
+        // The shim learns of the exit only after the tracer has waited for it, which this one never does.
+        let mut tracer = std::process::Command::new("sleep");
+        // SAFETY: the closure makes one system call, which reads no memory.
+        unsafe {
+            tracer.arg("100").pre_exec(move || {
+                nix::errno::Errno::result(libc::ptrace(libc::PTRACE_SEIZE, pid, 0_usize, 0_usize))?;
+                Ok(())
+            })
+        };
+        let mut tracer = tracer.spawn().unwrap();
+        let file = format!("{}/kubepods/traced/{id}/cgroup.procs", node.cgroup());
+        let join = |root: &str| std::fs::write(format!("{root}{file}"), tracer.id().to_string());
+        join("/sys/fs/cgroup").or_else(|_| join("/sys/fs/cgroup/pids")).unwrap();
+        node.stop_container(&id, 0).await;
+        assert!(!tracer.wait().unwrap().success());
+        node.remove_pod(&pod).await;
+    });
+}
