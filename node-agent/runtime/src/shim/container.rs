@@ -548,9 +548,7 @@ pub fn create_directory(root: &Path, directory: &str) {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     let Ok(root) = rustix::fs::open(root, flags, Mode::empty()) else { return };
     let mut walked = PathBuf::from(".");
-    for part in
-        Path::new(directory).components().filter(|part| matches!(part, std::path::Component::Normal(_)))
-    {
+    for part in Path::new(directory).components().filter(|part| *part != std::path::Component::RootDir) {
         let Ok(parent) = durable_file::resolve::openat2(&root, &walked, flags, Mode::empty(), resolve) else {
             return;
         };

@@ -145,6 +145,8 @@ fn a_working_directory_is_created_inside_a_volume() {
             ContainerConfig { mounts, working_dir: "/volume/a/b".into(), ..shell("main", ": >file") };
         assert_eq!(node.run_to_exit(pod, config).await.exit_code, 0);
         assert!(node.path("volume/a/b/file").exists());
+        let config = ContainerConfig { working_dir: "/a/../b".into(), ..shell("dots", "test . -ef /b") };
+        assert_eq!(node.run_to_exit(pod, config).await.exit_code, 0);
     });
 }
 
