@@ -20,12 +20,11 @@ use crate::spec::mounts::as_bind;
 use crate::sys;
 
 /// Files in `/proc` that runc allows a volume to be mounted over, mostly for LXCFS.
-const REPLACEABLE: [&str; 11] = [
+const REPLACEABLE: [&str; 10] = [
     "cpuinfo",
     "diskstats",
     "loadavg",
     "meminfo",
-    "net/dev",
     "slabinfo",
     "stat",
     "swaps",

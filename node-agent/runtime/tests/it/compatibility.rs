@@ -54,7 +54,7 @@ fn a_failed_mount_names_its_path_and_cause() {
         let mounts = vec![outer, host_mount("/outer/inner", &node.path("inner"))];
         let error = node.fail_to_start(pod, ContainerConfig { mounts, ..shell("main", "true") }).await;
         assert!(error.contains("/outer/inner: Read-only file system"), "{error}");
-        for (name, path) in [("at", "/proc"), ("below", "/proc/sys")] {
+        for (name, path) in [("at", "/proc"), ("below", "/proc/sys"), ("net", "/proc/net/dev")] {
             let mounts = vec![host_mount(path, &node.path("inner"))];
             let error = node.fail_to_start(pod, ContainerConfig { mounts, ..shell(name, "true") }).await;
             assert!(error.contains("not allowed in /proc"), "{error}");
