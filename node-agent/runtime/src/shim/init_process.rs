@@ -195,6 +195,7 @@ impl Executor for InitExecutor {
 impl InitExecutor {
     /// Attaches the remaining mounts, and corrects the details in which libcontainer differs from runc.
     fn finish_mounts(&self) -> Result<()> {
+        make_null_input_writable()?;
         // `/dev` is still the runtime's tmpfs. The link exists only if the kernel has `/proc/kcore`, and a
         // volume may have taken its place.
         let _ = renameat_with(CWD, "/dev/kcore", CWD, "/dev/core", RenameFlags::NOREPLACE);
@@ -236,6 +237,18 @@ impl InitExecutor {
         close_all_but(&kept)?;
         self.process.drop_privileges(filtering, users)
     }
+}
+
+/// Reopens stdin for reading and writing if it is `/dev/null`, which libcontainer opens read-only. A daemon
+/// may duplicate it to discard its output.
+fn make_null_input_writable() -> Result<()> {
+    let status = rustix::fs::fstat(std::io::stdin()).map_err(Error::system("inspecting stdin"))?;
+    if status.st_rdev != rustix::fs::makedev(1, 3) {
+        return Ok(());
+    }
+    let null = File::options().read(true).write(true).open("/dev/null");
+    let null = null.map_err(Error::file("opening", "/dev/null"))?;
+    nix::unistd::dup2_stdin(null).map_err(Error::system("redirecting stdin"))
 }
 
 /// Detaches from the controlling terminal, so that the command's session can acquire it.

@@ -406,3 +406,10 @@ fn killing_a_container_also_kills_a_process_that_delays_its_exit() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn a_container_without_input_can_write_to_its_stdin() {
+    in_a_pod("null", async |node, pod| {
+        assert_eq!(node.run_to_exit(pod, shell("main", "echo text >&0")).await.exit_code, 0);
+    });
+}
