@@ -269,18 +269,25 @@ fn a_seccomp_profile_need_not_allow_the_calls_that_start_a_process() {
                 profile_type: security_profile::ProfileType::Localhost.into(),
                 localhost_ref: node.path("profile").display().to_string(),
             }),
+            capabilities: Some(Capability {
+                drop_capabilities: strings(&["ALL"]),
+                add_capabilities: strings(&["CHOWN", "KILL"]),
+                add_ambient_capabilities: strings(&["KILL"]),
+            }),
             ..Default::default()
         };
-        for (no_new_privs, user) in [(true, 0), (false, 0), (false, 1000)] {
+        for (no_new_privs, user) in [(true, 0), (true, 1000), (false, 0), (false, 1000)] {
             let run_as_user = Some(Int64Value { value: user });
             let security = LinuxContainerSecurityContext { no_new_privs, run_as_user, ..security.clone() };
             let named = |name: &str, script: &str| {
                 with(shell(&format!("{name}-{no_new_privs}-{user}"), script), security.clone())
             };
-            // Bit 21 is `CAP_SYS_ADMIN`.
+            // The inheritable, permitted, effective, bounding and ambient sets. `CAP_CHOWN` is bit 0, and
+            // `CAP_KILL` is bit 5.
+            let sets = if user == 0 { "20 21 21 21 20" } else { "20 20 20 21 20" };
             let check = format!(
-                "s=/proc/self/status; grep -q 'Seccomp:.2' $s && grep -q 'NoNewPrivs:.{}' $s && \
-                 test $((0x$(grep CapPrm $s | cut -f2) >> 21 & 1)) = 0",
+                "s=/proc/$$/status; grep -q 'Seccomp:.2' $s && grep -q 'NoNewPrivs:.{}' $s && \
+                 set -- $(grep ^Cap $s | cut -f2 | sed 's/^0*//') && test \"$*\" = '{sets}'",
                 u8::from(no_new_privs)
             );
             assert_eq!(node.run_to_exit(&pod, named("init", check.as_str())).await.exit_code, 0);
