@@ -38,7 +38,6 @@ use super::io::pipe;
 use super::labels::Transition;
 use super::overmounts::Overmounts;
 use super::process::{Filtering, Process, close_all_but};
-use super::program::Program;
 use super::start_outcome::StartOutcome;
 use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
@@ -210,8 +209,10 @@ impl InitExecutor {
 
     /// Executes the container's command. Returns only on failure.
     fn run(&self) -> Result<()> {
-        self.close_files_and_drop_privileges(self.filter.clone().map(Filtering::Now).as_ref())?;
-        Err(self.process.not_started(&Program::of(&self.process.0)?.execute()))
+        let filtering = self.filter.clone().map(Filtering::BeforeExec);
+        self.close_files_and_drop_privileges(filtering.as_ref())?;
+        let execute = self.process.prepare(filtering)?;
+        Err(self.process.not_started(&execute()))
     }
 
     fn start_inside(&self, namespace: &OwnedFd) -> Result<()> {

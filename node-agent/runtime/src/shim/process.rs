@@ -31,8 +31,8 @@ pub struct Process(pub oci::Process);
 pub enum Filtering {
     /// By [`Process::drop_privileges`].
     Now(Filter),
-    /// By the child that [`Process::start`] creates.
-    InChild(Filter),
+    /// By the function that [`Process::prepare`] returns.
+    BeforeExec(Filter),
 }
 
 impl Process {
@@ -75,7 +75,7 @@ impl Process {
     ///
     /// The seccomp filter is installed as late as possible. If `no_new_privileges` is set, installing the
     /// filter is the last step. Otherwise the installation requires `CAP_SYS_ADMIN`, so capabilities are
-    /// dropped afterward. With [`Filtering::InChild`], [`Self::start`] drops that capability.
+    /// dropped afterward. With [`Filtering::BeforeExec`], [`Self::prepare`] drops that capability.
     pub fn drop_privileges(
         &self,
         filtering: Option<&Filtering>,
@@ -88,12 +88,12 @@ impl Process {
         let (bounding, mut sets, ambient) = self.capabilities();
         let filter = match filtering {
             Some(Filtering::Now(filter)) => Some(filter),
-            Some(Filtering::InChild(_)) if !no_new_privileges => {
+            Some(Filtering::BeforeExec(_)) if !no_new_privileges => {
                 sets.effective |= CapabilitySet::SYS_ADMIN;
                 sets.permitted |= CapabilitySet::SYS_ADMIN;
                 None
             }
-            Some(Filtering::InChild(_)) | None => None,
+            Some(Filtering::BeforeExec(_)) | None => None,
         };
         make_non_dumpable()?;
         new_session_keyring()?;
@@ -151,7 +151,7 @@ impl Process {
         if has_tracer || (filter.allows_spawn && self.0.no_new_privileges() != Some(true)) {
             Filtering::Now(filter)
         } else {
-            Filtering::InChild(filter)
+            Filtering::BeforeExec(filter)
         }
     }
 
@@ -165,9 +165,7 @@ impl Process {
     /// `spawn` waits for the exec. `has_terminal` indicates that stdin is a terminal.
     #[expect(unsafe_code, reason = "a few system calls between fork and exec, in a process without threads")]
     pub fn start(&self, has_terminal: bool, filtering: Option<Filtering>) -> Result<u32> {
-        let (_, sets, _) = self.capabilities();
-        let has_extra_capability = self.0.no_new_privileges() != Some(true);
-        let program = Program::of(&self.0)?;
+        let execute = self.prepare(filtering)?;
         let begin = move || -> std::io::Result<()> {
             // Start a new session, so that terminal signals reach only this process and its children.
             rustix::process::setsid()?;
@@ -175,14 +173,7 @@ impl Process {
                 // SAFETY: the standard input is open, and stays open.
                 rustix::process::ioctl_tiocsctty(unsafe { BorrowedFd::borrow_raw(0) })?;
             }
-            if let Some(Filtering::InChild(filter)) = &filtering {
-                // Only an error number can be passed to the parent.
-                filter.install().map_err(|_| std::io::Error::last_os_error())?;
-                if has_extra_capability {
-                    rustix::thread::set_capabilities(None, sets)?;
-                }
-            }
-            Err(program.execute())
+            Err(execute())
         };
         // `begin` never succeeds, so this name is not used.
         let mut command = Command::new("/");
@@ -191,15 +182,30 @@ impl Process {
         command.spawn().map(|child| child.id()).map_err(|error| self.not_started(&error))
     }
 
+    /// Finds the command, and returns a function that installs a pending filter and executes the command.
+    /// That function returns only on failure.
+    pub fn prepare(&self, filtering: Option<Filtering>) -> Result<impl Fn() -> std::io::Error + use<>> {
+        let (_, sets, _) = self.capabilities();
+        let has_extra_capability = self.0.no_new_privileges() != Some(true);
+        let program = Program::of(&self.0)?;
+        Ok(move || {
+            if let Some(Filtering::BeforeExec(filter)) = &filtering {
+                // A child can pass only an error number to its parent.
+                if filter.install().is_err() {
+                    return std::io::Error::last_os_error();
+                }
+                if has_extra_capability && let Err(error) = rustix::thread::set_capabilities(None, sets) {
+                    return error.into();
+                }
+            }
+            program.execute()
+        })
+    }
+
     /// Formats an exec failure with the same wording as other runtimes.
     pub fn not_started(&self, error: &std::io::Error) -> Error {
         let program = self.0.args().iter().flatten().next().map_or("", String::as_str);
-        Error::Shim(match error.kind() {
-            std::io::ErrorKind::NotFound if !program.contains('/') => {
-                format!("exec: {program:?}: executable file not found in $PATH")
-            }
-            _ => format!("exec: {program:?}: {error}"),
-        })
+        Error::Shim(format!("exec: {program:?}: {error}"))
     }
 }
 
@@ -344,7 +350,7 @@ mod tests {
             [(&default, false, false), (&custom, true, false), (&custom, false, true)]
         {
             let filtering = process.assign_filter(process.compile(profile).unwrap(), has_tracer);
-            assert_eq!(matches!(filtering, Filtering::InChild(_)), is_in_child);
+            assert_eq!(matches!(filtering, Filtering::BeforeExec(_)), is_in_child);
         }
     }
 

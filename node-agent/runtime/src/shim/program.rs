@@ -5,22 +5,24 @@
 
 use std::collections::HashSet;
 use std::ffi::CString;
+use std::path::Path;
 
 use libcontainer::oci_spec::runtime as oci;
-use nix::errno::Errno;
+use rustix::fs::{Access, AtFlags, CWD, FileType};
+use rustix::io::Errno;
 
 use crate::error::{Error, Result};
 
 /// The arguments of `execve(2)`.
 pub struct Program {
-    /// The files to try, in order.
-    paths: Vec<CString>,
+    path: CString,
     arguments: Vec<CString>,
     environment: Vec<CString>,
 }
 
 impl Program {
     /// Prepares a process's command. No variables are inherited, and the last value of a variable wins.
+    /// Must run inside the container as its user, because it searches `PATH`.
     pub fn of(process: &oci::Process) -> Result<Self> {
         let line = process.args().as_deref().unwrap_or_default();
         let program = line.first().ok_or_else(|| Error::Invalid("exec needs a command".into()))?;
@@ -42,29 +44,37 @@ impl Program {
             }
         }
         environment.reverse();
-        let paths: Vec<String> = if program.contains('/') {
-            vec![program.clone()]
-        } else {
-            let directories = search_path.into_iter().flat_map(|path| path.split(':'));
-            let directories = directories.map(|directory| if directory.is_empty() { "." } else { directory });
-            directories.map(|directory| format!("{directory}/{program}")).collect()
-        };
-        Ok(Self { paths: c_strings(&paths)?, arguments: c_strings(line)?, environment })
+        let arguments = c_strings(line)?;
+        let path = if program.contains('/') { program.clone() } else { find(program, search_path)? };
+        Ok(Self { path: c_strings(&[path])?.remove(0), arguments, environment })
     }
 
     /// Replaces this process with the command. Returns only on failure.
     pub fn execute(&self) -> std::io::Error {
-        let mut outcome = Errno::ENOENT;
-        for path in &self.paths {
-            let Err(error) = nix::unistd::execve(path, &self.arguments, &self.environment);
-            match error {
-                Errno::ENOENT | Errno::ENOTDIR => {}
-                Errno::EACCES | Errno::ELOOP => outcome = error,
-                _ => return error.into(),
-            }
-        }
-        outcome.into()
+        let Err(error) = nix::unistd::execve(&self.path, &self.arguments, &self.environment);
+        error.into()
     }
+}
+
+/// Returns the first executable file named `program` in `search_path`. A match in a relative directory is an
+/// error, because the working directory may be a volume with untrusted files.
+fn find(program: &str, search_path: Option<&str>) -> Result<String> {
+    let directories = search_path.into_iter().flat_map(|path| path.split(':'));
+    let mut paths = directories.map(|directory| Path::new(directory).join(program));
+    let why = match paths.find(|path| is_executable(path)) {
+        Some(path) if path.is_absolute() => return Ok(path.to_string_lossy().into_owned()),
+        Some(_) => "cannot run executable found relative to current directory",
+        None => "executable file not found in $PATH",
+    };
+    Err(Error::Shim(format!("exec: {program:?}: {why}")))
+}
+
+fn is_executable(path: &Path) -> bool {
+    let Ok(status) = rustix::fs::stat(path) else { return false };
+    // A seccomp filter may deny the access check itself, which leaves only the mode.
+    FileType::from_raw_mode(status.st_mode).is_file()
+        && status.st_mode & 0o111 != 0
+        && rustix::fs::accessat(CWD, path, Access::EXEC_OK, AtFlags::EACCESS) != Err(Errno::ACCESS)
 }
 
 fn c_strings(texts: &[String]) -> Result<Vec<CString>> {

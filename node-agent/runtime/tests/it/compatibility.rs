@@ -420,3 +420,26 @@ fn a_container_without_input_can_write_to_its_stdin() {
         assert_eq!(node.run_to_exit(pod, shell("main", "echo text >&0")).await.exit_code, 0);
     });
 }
+
+#[test]
+fn the_first_match_in_the_path_decides_and_must_be_absolute() {
+    in_a_pod("path", async |node, pod| {
+        use std::os::unix::fs::PermissionsExt;
+        std::fs::write(node.path("file"), "#!/missing\n").unwrap();
+        for (name, mode, path, expected) in [
+            ("interpreter", 0o755, "/first:/bin", "No such file"),
+            ("relative", 0o755, "first:/bin", "relative to current directory"),
+            ("mode", 0o644, "/first", "not found in $PATH"),
+        ] {
+            std::fs::set_permissions(node.path("file"), std::fs::Permissions::from_mode(mode)).unwrap();
+            let config = ContainerConfig {
+                command: strings(&["sh"]),
+                envs: vec![KeyValue { key: "PATH".into(), value: path.into() }],
+                mounts: vec![host_mount("/first/sh", &node.path("file"))],
+                ..shell(name, "")
+            };
+            let why = node.fail_to_start(pod, config).await;
+            assert!(why.contains(expected), "{name}: {why}");
+        }
+    });
+}
