@@ -12,6 +12,7 @@ mod clusterset;
 mod external;
 mod host_ports;
 mod isolation;
+mod localhost;
 mod service_cidrs;
 
 use std::{

@@ -117,11 +117,10 @@ pub trait Loader: Send + Sync + 'static {
     async fn tampered(&self) {
         std::future::pending().await
     }
+    /// Allows or forbids routing packets from `localhost` to pods. Allowing it also exposes loopback listeners
+    /// to the network, unless the table's `martian` chain is loaded.
+    fn route_localhost(&self, _: &Options, _is_allowed: bool) {}
 }
-
-/// The sysctl that allows routing packets from `localhost` to pods. It would also expose loopback listeners
-/// to the network, so the proxy's raw chain drops external packets for 127.0.0.0/8.
-const ROUTE_LOCALNET: &str = "/proc/sys/net/ipv4/conf/all/route_localnet";
 
 /// Backoff after a failed transaction.
 const RETRY: retry::Policy = retry::REQUEST.up_to(Duration::from_secs(30));
@@ -167,11 +166,6 @@ impl Proxy {
     /// an agent restart; [`Proxy::remove`] deletes them.
     #[boxed]
     pub async fn run(self, informers: Informers, shutdown: CancellationToken) {
-        if self.options.family() == Family::V4
-            && let Err(why) = std::fs::write(ROUTE_LOCALNET, "1")
-        {
-            warn!(error = %why, "node ports will not be reachable on localhost");
-        }
         let services = informers.get::<Service>();
         let slices = informers.get::<EndpointSlice>();
         let nodes = Peers::follow(&informers);
@@ -219,7 +213,10 @@ impl Proxy {
                 continue;
             }
             if let Some(applied) = &applied {
-                first_load.call_once(conntrack::raise_limits);
+                first_load.call_once(|| {
+                    conntrack::raise_limits();
+                    self.loader.route_localhost(&self.options, true);
+                });
                 self.health.loaded(self.options.family());
                 self.delete_stale_flows(&applied.desired, &mut cleaned).await;
                 self.delete_unreachable_flows(&applied.desired, reachable, &mut avoided).await;
@@ -406,6 +403,10 @@ impl Proxy {
     /// Removes all Service rules.
     #[boxed]
     pub async fn remove(&self) -> Result<(), nft::Error> {
+        // Without our rules, the sysctl belongs to another service proxy.
+        if self.loader.list(&self.options).await.is_some_and(|listing| listing.contains("chain martian")) {
+            self.loader.route_localhost(&self.options, false);
+        }
         self.loader.load(nft::removal(&self.options)).await
     }
 }

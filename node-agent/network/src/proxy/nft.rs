@@ -30,6 +30,15 @@ impl Loader for Table {
     async fn tampered(&self) {
         self.changed_by_others().await;
     }
+
+    fn route_localhost(&self, options: &Options, is_allowed: bool) {
+        let (name, value) = ("ipv4/conf/all/route_localnet", if is_allowed { "1" } else { "0" });
+        if options.family() == Family::V4
+            && let Err(error) = crate::forwarding::set(name, value)
+        {
+            tracing::warn!(name, value, %error, "cannot set the sysctl for node ports on localhost");
+        }
+    }
 }
 
 /// Returns a transaction that deletes the table.
