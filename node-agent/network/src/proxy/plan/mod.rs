@@ -144,7 +144,7 @@ struct Endpoint {
     address: IpAddr,
     ready: bool,
     serving: bool,
-    serving_while_terminating: bool,
+    terminating: bool,
     local: bool,
     /// Whether the endpoint is in another cluster and its Service prefers nearby endpoints.
     is_fallback: bool,
@@ -152,6 +152,12 @@ struct Endpoint {
     for_this_node: Option<bool>,
     /// The zones in the endpoint's hints.
     for_zones: Vec<String>,
+}
+
+impl Endpoint {
+    fn is_draining(&self) -> bool {
+        self.serving && self.terminating
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -344,7 +350,7 @@ impl Planner {
                 for_zones,
                 ready: conditions.ready.unwrap_or(true),
                 serving,
-                serving_while_terminating: terminating && serving,
+                terminating,
                 local,
                 is_fallback,
             })
@@ -369,6 +375,12 @@ impl Planner {
             let Some(target) = slice.ports.get(&(port.name.clone(), port.protocol)) else { continue };
             all.extend(slice.endpoints.iter().map(|endpoint| (endpoint, (endpoint.address, *target))));
         }
+        // A new pod can get the address of a pod that is still listed as terminating.
+        if all.iter().any(|(endpoint, _)| endpoint.terminating) {
+            let current: BTreeSet<_> =
+                all.iter().filter(|(one, _)| !one.terminating).map(|(_, back)| *back).collect();
+            all.retain(|(endpoint, back)| !endpoint.terminating || !current.contains(back));
+        }
         all
     }
 
@@ -379,7 +391,7 @@ impl Planner {
         let mut usable = self.endpoints(service, port);
         usable.retain(|(endpoint, _)| !local_only || endpoint.local);
         let is_reachable = |endpoint: &Endpoint| !self.reachability.is_unreachable(endpoint.address);
-        if usable.iter().any(|(one, _)| (one.ready || one.serving_while_terminating) && is_reachable(one)) {
+        if usable.iter().any(|(one, _)| (one.ready || one.is_draining()) && is_reachable(one)) {
             usable.retain(|(endpoint, _)| is_reachable(endpoint));
         }
         if usable.iter().any(|(endpoint, _)| endpoint.ready) {
@@ -391,7 +403,7 @@ impl Planner {
                 self.follow_hints(&mut usable);
             }
         } else {
-            usable.retain(|(endpoint, _)| endpoint.serving_while_terminating);
+            usable.retain(|(endpoint, _)| endpoint.is_draining());
         }
         let distinct: BTreeSet<_> = usable.into_iter().map(|(_, back)| back).collect();
         let count_max = if local_only { limits::LOCAL_ENDPOINTS_MAX } else { limits::PORT_ENDPOINTS_MAX };

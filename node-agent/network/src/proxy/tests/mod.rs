@@ -97,6 +97,9 @@ fn only_ready_endpoints_get_traffic_and_terminating_ones_when_none_is_ready() {
     assert_eq!(backends(&planner), ["10.244.1.2:8080"]);
     put_slice(&mut planner, "web", 8080, json!([terminating, unready]));
     assert_eq!(backends(&planner), ["10.244.1.3:8080"]);
+    let successor = json!({"addresses": ["10.244.1.3"], "conditions": {"ready": false}});
+    put_slice(&mut planner, "web", 8080, json!([terminating, successor]));
+    assert_eq!(backends(&planner), [""; 0], "the address now belongs to a pod that is not ready");
 }
 
 #[test]
