@@ -107,12 +107,12 @@ impl<'a> Candidate<'a> {
 /// Groups a Service's ready pods by node. A dual-stack pod appears in two slices but counts once.
 fn ready_pods<'a>(service: &str, slices: &'a [Arc<EndpointSlice>]) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
     let is_of_service = |slice: &&Arc<EndpointSlice>| {
-        slice
-            .metadata
-            .labels
-            .as_ref()
-            .and_then(|labels| labels.get(SERVICE_NAME))
-            .is_some_and(|name| name == service)
+        let label = |key: &str| slice.metadata.labels.as_ref()?.get(key);
+        // A pod that lacks the named target port is in a slice without ports, and gets no traffic.
+        let has_port = slice.ports.iter().flatten().any(|port| port.port.is_some_and(|number| number != 0));
+        let is_proxied =
+            has_port && slice.address_type != "FQDN" && label("service.kubernetes.io/headless").is_none();
+        is_proxied && label(SERVICE_NAME).is_some_and(|name| name == service)
     };
     let mut pods: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for endpoint in slices.iter().filter(is_of_service).flat_map(|slice| slice.endpoints.iter().flatten()) {
@@ -202,12 +202,14 @@ mod tests {
             ANNOUNCED,
         );
         let slice = |of: &str, endpoints: Value| {
-            read(
-                json!({"metadata": {"labels": {SERVICE_NAME: of}}, "addressType": "IPv4", "endpoints": endpoints}),
-            )
+            read(json!({"metadata": {"labels": {SERVICE_NAME: of}}, "addressType": "IPv4",
+                    "ports": [{"port": 80}], "endpoints": endpoints}))
         };
         let pod = |address: &str, node: &str, ready: bool| json!({"addresses": [address], "nodeName": node, "conditions": {"ready": ready}, "targetRef": {"name": node}});
+        let mut portless: Arc<EndpointSlice> = slice("web", json!([pod("10.3.0.2", "n3", true)]));
+        Arc::make_mut(&mut portless).ports = None;
         let slices = [
+            portless,
             slice("web", json!([pod("10.1.0.1", "n1", false), pod("10.2.0.1", "n2", true)])),
             slice("web", json!([pod("fd00::1", "n2", true)])),
             slice("other", json!([pod("10.3.0.1", "n3", true)])),
