@@ -59,7 +59,7 @@ async fn accept(listener: TcpListener, port: u16, plans: watch::Receiver<Plan>, 
         let Some((service, pods)) = plans.borrow().health_checks.get(&port).cloned() else {
             return HealthResponse::not_found();
         };
-        let is_healthy = proxies.is_healthy();
+        let is_healthy = proxies.has_rules() && proxies.is_healthy();
         let reasons = json!({
             "service": {"namespace": service.namespace, "name": service.name},
             "localEndpoints": pods,
@@ -94,8 +94,12 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (plans, current) = watch::channel(Plan::default());
-        tokio::spawn(accept(listener, address.port(), current, Health::default()));
-        for (pods, status) in [(2, "200"), (0, "503")] {
+        let proxies = Health::default();
+        tokio::spawn(accept(listener, address.port(), current, proxies.clone()));
+        for (has_rules, pods, status) in [(false, 2, "503"), (true, 2, "200"), (true, 0, "503")] {
+            if has_rules {
+                proxies.loaded(crate::Family::V4);
+            }
             plans.send_modify(|plan| {
                 plan.health_checks = [(address.port(), (ObjectKey::new("ns", "web"), pods))].into()
             });

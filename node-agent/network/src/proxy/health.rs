@@ -90,7 +90,7 @@ impl Health {
         self.0.lock().behind.entry(family).or_insert_with(Instant::now);
     }
 
-    pub(super) fn loaded(&self, family: Family) {
+    pub(crate) fn loaded(&self, family: Family) {
         let mut state = self.0.lock();
         if let Some(since) = state.behind.remove(&family) {
             state.metrics.synced(family, since.elapsed());
@@ -100,6 +100,12 @@ impl Health {
         }
         state.outages.end(rules_of(family));
         state.updated.insert(family, clock::time());
+    }
+
+    /// Whether the first sync has succeeded in every IP family that has started one.
+    pub(crate) fn has_rules(&self) -> bool {
+        let state = self.0.lock();
+        !state.updated.is_empty() && state.behind.keys().all(|family| state.updated.contains_key(family))
     }
 
     pub(crate) fn is_healthy(&self) -> bool {
