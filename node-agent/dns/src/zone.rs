@@ -347,7 +347,9 @@ pub(crate) fn endpoint(
 ) -> Answer {
     let mut endpoints = source.endpoints(namespace, service);
     endpoints.retain(|endpoint| endpoint.label() == host);
-    if endpoints.is_empty() || source.service(namespace, service).is_none() {
+    // A Service keeps its slices when its type changes to ExternalName.
+    if endpoints.is_empty() || matches!(source.service(namespace, service), None | Some(Service::External(_)))
+    {
         return Answer::default();
     }
     addresses(name, kind, endpoints.iter().map(|endpoint| endpoint.ip))
@@ -384,7 +386,11 @@ mod tests {
                 ports: [port("sql", 5432)].into(),
             };
             let six = Endpoint { ip: "fd00::2".parse().unwrap(), ..endpoint(2, Some("db-0")) };
-            if service == "db" { vec![endpoint(2, Some("db-0")), endpoint(3, None), six] } else { Vec::new() }
+            if ["db", "out"].contains(&service) {
+                vec![endpoint(2, Some("db-0")), endpoint(3, None), six]
+            } else {
+                Vec::new()
+            }
         }
 
         fn has_namespace(&self, namespace: &str) -> bool {
@@ -469,6 +475,7 @@ mod tests {
             "empty.default.svc.cluster.local.",
             "nope.cluster.local.",
             "address.default.svc.cluster.local.",
+            "db-0.out.default.svc.cluster.local.",
             "_x._tcp.web.default.svc.cluster.local.",
             "1-2.default.pod.cluster.local.",
         ] {
