@@ -147,7 +147,10 @@ impl Zone {
             [] if kind == RecordType::NS => {
                 let server =
                     Name::from_ascii("kube-dns.kube-system.svc").and_then(|n| n.append_domain(&self.domain));
-                only(true, name, server.into_iter().map(|server| RData::NS(NS(server))).collect())
+                let Ok(server) = server else { return exists() };
+                let glue = |kind| self.service(source, &server, kind, "kube-system", "kube-dns").answers;
+                let additionals = [RecordType::A, RecordType::AAAA].map(glue).concat();
+                Answer { additionals, ..only(true, name, vec![RData::NS(NS(server))]) }
             }
             ["ns", "dns"] => self.service(source, name, kind, "kube-system", "kube-dns"),
             [] | ["svc" | "pod"] => exists(),
@@ -461,6 +464,8 @@ mod tests {
     #[test]
     fn the_zone_has_a_name_server() {
         check("cluster.local.", RecordType::NS, &["kube-dns.kube-system.svc.cluster.local."]);
+        let glue = query("cluster.local.", RecordType::NS).unwrap().additionals;
+        assert_eq!(Vec::from_iter(glue.iter().map(|record| record.data.to_string())), ["10.96.0.5"]);
         check("ns.dns.cluster.local.", RecordType::A, &["10.96.0.5"]);
     }
 
