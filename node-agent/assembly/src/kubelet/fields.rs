@@ -64,7 +64,12 @@ fn selects_default(key: &str, value: &Value) -> bool {
     match (key, value) {
         // For these, an empty string means "none".
         ("resolvConf" | "staticPodPath" | "clusterDomain", Value::String(_)) => false,
+        // A wildcard is a listen address, and must not become the node IP.
+        ("address", Value::String(text)) => ["", "0.0.0.0", "::"].contains(&text.as_str()),
         (_, Value::String(text)) => text.is_empty(),
+        ("evictionMaxPodGracePeriod", Value::Number(seconds)) => {
+            seconds.as_i64().is_some_and(i64::is_negative)
+        }
         ("maxPods", Value::Number(count)) => count.as_u64() == Some(0),
         _ => value.is_null(),
     }
@@ -142,6 +147,7 @@ mod tests {
         let settings = json!({
             "containerRuntimeEndpoint": "", "cpuManagerPolicy": "", "evictionHard": null, "maxPods": 0,
             "imagePullCredentialsVerificationPolicy": "", "providerID": "", "clusterDNS": null,
+            "address": "0.0.0.0", "evictionMaxPodGracePeriod": -1,
         });
         let parsed = Options::from_settings(settings.as_object().unwrap().clone()).unwrap();
         assert_eq!(json!(parsed), json!(Options::default()));
