@@ -21,7 +21,7 @@ const CPU_PERIOD_US: i64 = 100_000;
 const CPU_QUOTA_US_MIN: i64 = 1_000;
 /// Default maximum processes and threads per pod. Far above normal use and far below the machine's PID limit,
 /// so a fork bomb affects only its own pod.
-const POD_PROCESSES_MAX: u32 = 16_384;
+pub(crate) const POD_PROCESSES_MAX: u32 = 16_384;
 /// The kernel's minimum CPU shares.
 const CPU_SHARES_MIN: i64 = 2;
 /// The kernel's maximum CPU shares.

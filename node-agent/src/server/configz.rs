@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::{Options, limits};
+use crate::{Options, limits, resources::POD_PROCESSES_MAX};
 
 /// Returns the response body.
 pub(super) fn of(options: &Options) -> Value {
@@ -49,6 +49,7 @@ fn node(options: &Options) -> Value {
         "evictionPressureTransitionPeriod": go_duration::format(options.eviction_pressure_transition_period),
         "shutdownGracePeriod": go_duration::format(options.shutdown_grace_period),
         "shutdownGracePeriodCriticalPods": go_duration::format(options.shutdown_grace_period_critical_pods),
+        "shutdownGracePeriodByPodPriority": options.shutdown_grace_period_by_pod_priority,
     })
 }
 
@@ -61,7 +62,7 @@ fn pods(options: &Options) -> Value {
         "staticPodPath": options.manifests_dir(),
         "maxPods": options.pods_max,
         "podsPerCore": options.pods_per_core,
-        "podPidsLimit": options.pod_pids_limit,
+        "podPidsLimit": options.pod_pids_limit.unwrap_or(POD_PROCESSES_MAX.into()),
         "cpuCFSQuota": options.cpu_cfs_quota,
         "cpuManagerPolicy": options.cpu_manager_policy,
         "memorySwap": options.memory_swap,
@@ -87,6 +88,7 @@ fn images(options: &Options) -> Value {
         "registryPullQPS": options.image_pulls.per_second,
         "registryBurst": options.image_pulls.burst,
         "imagePullCredentialsVerificationPolicy": options.image_pulls.verification,
+        "preloadedImagesVerificationAllowlist": options.image_pulls.allowlist,
     })
 }
 
@@ -104,6 +106,9 @@ mod tests {
             ("evictionHard/memory.available", Some(json!("100Mi"))),
             ("nodeStatusReportFrequency", Some(json!("5m0s"))),
             ("maxPods", Some(json!(110))),
+            ("podPidsLimit", Some(json!(16_384))),
+            ("shutdownGracePeriodByPodPriority", Some(json!([]))),
+            ("preloadedImagesVerificationAllowlist", Some(json!([]))),
             ("providerID", None),
         ] {
             assert_eq!(body.pointer(&format!("/kubeletconfig/{path}")), expected.as_ref(), "{path}");
