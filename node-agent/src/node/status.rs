@@ -288,7 +288,7 @@ fn runtime_handlers(handlers: &[v1::RuntimeHandler]) -> Option<Vec<NodeRuntimeHa
 
 fn images(images: &[v1::Image], count_max: usize) -> Vec<ContainerImage> {
     let mut sorted: Vec<&v1::Image> = images.iter().collect();
-    sorted.sort_by(|a, b| b.size.cmp(&a.size).then_with(|| a.id.cmp(&b.id)));
+    sorted.sort_by(|a, b| b.size.cmp(&a.size).then_with(|| b.id.cmp(&a.id)));
     let row = |image: &v1::Image| ContainerImage {
         names: Some(
             image
@@ -458,6 +458,11 @@ mod tests {
         let images = of(&Options::default(), &inputs, &NodeStatus::default()).images.unwrap();
         assert_eq!((images.len(), images[0].size_bytes), (50, Some(60)));
         assert_eq!(images[0].names.as_deref().unwrap(), &repo_tags[..5]);
+
+        let named = |id: &str| v1::Image { id: id.into(), repo_tags: vec![id.into()], ..image(1) };
+        inputs.runtime.images = ["a", "b"].into_iter().map(named).collect();
+        let images = of(&Options::default(), &inputs, &NodeStatus::default()).images.unwrap();
+        assert_eq!(images[0].names.as_deref().unwrap(), ["b"], "equal sizes are ordered by descending ID");
     }
 
     #[test]
