@@ -75,9 +75,13 @@ pub fn limit(pod: &Pod, container: &Container, resource: &str) -> Option<Quantit
     spec::limit(container, resource).filter(is_set).or_else(|| pod_level_limit(pod, resource))
 }
 
-/// Computes the QoS class, matching the API server's `status.qosClass`. Pod-level resources take precedence
-/// over container resources.
+/// Returns the immutable class in `status.qosClass`, or computes one if the API server has not. Pod-level
+/// resources take precedence over container resources.
 pub fn qos(pod: &Pod) -> Qos {
+    let is_stored = |class: &Qos| spec::status(pod).qos_class.as_deref() == Some(class.as_str());
+    if let Some(class) = [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort].into_iter().find(is_stored) {
+        return class;
+    }
     let set = |q: Option<Quantity>| q.filter(|q| !q.is_zero());
     let mut any = false;
     let mut guaranteed = true;
@@ -288,7 +292,9 @@ mod tests {
         assert_eq!(qos(&pod(json!({"requests": {"cpu": "1"}}))), Qos::Burstable);
         assert_eq!(qos(&pod(json!({"limits": {"cpu": "1", "memory": "1Gi"}}))), Qos::Guaranteed);
         let more = json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "500m"}});
-        assert_eq!(qos(&pod(more)), Qos::Burstable);
+        assert_eq!(qos(&pod(more.clone())), Qos::Burstable);
+        let status = serde_json::from_value(json!({"qosClass": "BestEffort"})).unwrap();
+        assert_eq!(qos(&Pod { status, ..pod(more) }), Qos::BestEffort);
     }
 
     #[test]
