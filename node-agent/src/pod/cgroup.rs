@@ -1,9 +1,10 @@
 //! Computes pod and container cgroup settings from their [`resources`] and the node's CPUs, huge pages and
 //! swap.
 
+use std::io;
+
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod};
-use tracing::warn;
 
 use super::resources::{self, Qos};
 use crate::{
@@ -53,7 +54,7 @@ pub fn of_pod(shared: &Shared, pod: &Pod) -> LinuxContainerResources {
 }
 
 /// Writes `limits` to the pod's cgroup. The built-in runtime also does, but containerd leaves it to the kubelet.
-pub fn limit_pod(shared: &Shared, pod: &Pod, limits: &LinuxContainerResources) {
+pub fn limit_pod(shared: &Shared, pod: &Pod, limits: &LinuxContainerResources) -> io::Result<()> {
     let group = resources::cgroup_parent(&shared.options.cgroup_root, pod);
     let limits = Limits {
         cpu_shares: limits.cpu_shares,
@@ -62,9 +63,7 @@ pub fn limit_pod(shared: &Shared, pod: &Pod, limits: &LinuxContainerResources) {
         pids: limits.unified.get("pids.max").and_then(|count| count.parse().ok()),
         huge_pages: limits.hugepage_limits.iter().map(|of| (of.page_size.clone(), of.limit)).collect(),
     };
-    if let Err(error) = shared.kernel.limit_cgroup(&group, limits) {
-        warn!(group, %error, "the limits of a pod's cgroup could not be set");
-    }
+    shared.kernel.limit_cgroup(&group, limits)
 }
 
 /// Removes the cgroup that an external runtime leaves behind after a pod has stopped.

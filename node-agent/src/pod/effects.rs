@@ -159,7 +159,9 @@ async fn create_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result
     let (own, overhead) = crate::resources::split_overhead(pod);
     (linux.resources, linux.overhead) = (Some(cgroup::of_pod(shared, &own)), overhead);
     shared.runtime.run_sandbox(config, &handler).await?;
-    cgroup::limit_pod(shared, pod, &cgroup::of_pod(shared, pod));
+    if let Err(error) = cgroup::limit_pod(shared, pod, &cgroup::of_pod(shared, pod)) {
+        warn!(pod = spec::full_name(pod), %error, "the limits of a pod's cgroup could not be set");
+    }
     qos_cgroups::apply(shared);
     Ok(())
 }

@@ -27,6 +27,8 @@ pub enum Error {
     Usage(#[source] cri::Error),
     #[error("cannot decrease memory limits: {}", aggregate(.0))]
     BelowUsage(Vec<String>),
+    #[error("cannot set the limits of the pod's cgroup")]
+    Cgroup(#[source] std::io::Error),
     #[error(transparent)]
     Runtime(#[from] cri::Error),
 }
@@ -182,12 +184,12 @@ impl Resize {
         pod
     }
 
-    async fn limit_pod(&self, limits: LinuxContainerResources) -> cri::Result<()> {
-        cgroup::limit_pod(&self.shared, &self.pod, &limits);
-        match self.shared.runtime.update_sandbox(&self.sandbox_id, limits).await {
+    async fn limit_pod(&self, limits: LinuxContainerResources) -> Result<(), Error> {
+        // The runtime goes first, because it may have to lift the quotas of exited containers.
+        match self.shared.runtime.update_sandbox(&self.sandbox_id, limits.clone()).await {
             // The call is optional for runtimes.
-            Err(e) if e.kind == cri::Kind::Unimplemented => Ok(()),
-            outcome => outcome,
+            Err(e) if e.kind != cri::Kind::Unimplemented => Err(e.into()),
+            _ => cgroup::limit_pod(&self.shared, &self.pod, &limits).map_err(Error::Cgroup),
         }
     }
 

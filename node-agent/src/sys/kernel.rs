@@ -67,6 +67,9 @@ pub struct Fake {
     pub groups: parking_lot::Mutex<std::collections::BTreeMap<PathBuf, u32>>,
     /// The limits of cgroups.
     pub cgroups: parking_lot::Mutex<std::collections::BTreeMap<String, cgroup::Limits>>,
+    /// Makes `limit_cgroup` fail.
+    #[cfg(test)]
+    pub refuses_limits: std::sync::atomic::AtomicBool,
     /// Makes `bind` send one message and then hang until the receiver is dropped.
     #[cfg(test)]
     pub hung_bind: std::sync::OnceLock<std::sync::mpsc::SyncSender<()>>,
@@ -124,6 +127,10 @@ impl Kernel for Fake {
     }
 
     fn limit_cgroup(&self, group: &str, limits: cgroup::Limits) -> io::Result<()> {
+        #[cfg(test)]
+        if self.refuses_limits.load(std::sync::atomic::Ordering::Relaxed) {
+            return Err(io::ErrorKind::ResourceBusy.into());
+        }
         self.cgroups.lock().insert(group.to_owned(), limits);
         Ok(())
     }

@@ -181,3 +181,15 @@ async fn a_resize_that_failed_halfway_can_be_reverted() {
     node.merge(json!({"spec": spec("100m", "1Mi")})).await;
     node.wait_until("the limit is restored", || node.count("update_container web 10000 1048576") > 0).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_resize_fails_if_the_cgroup_of_the_pod_cannot_grow() {
+    let node = Node::start().await;
+    let spec = |memory: &str| json!({"containers": [{"name": "web", "image": "web:1", "resources": sized("1", memory)}]});
+    node.create(spec("1Mi")).await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.kernel.refuses_limits.store(true, std::sync::atomic::Ordering::Relaxed);
+    node.merge(json!({"spec": spec("2Mi")})).await;
+    node.wait_for_event("ResizeError", "cgroup").await;
+    assert_eq!(node.count("update_container"), 0);
+}
