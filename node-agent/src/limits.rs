@@ -44,8 +44,9 @@ pub const SYSTEM_MEMORY_BYTES: u64 = 256 << 20;
 
 /// Maximum number of CPUs that Linux supports.
 pub const CPUS_MAX: u32 = 8_192;
-/// Delay before retrying the limits of `kubepods`, as upstream. Cgroup v1 refuses a limit below the usage.
-pub const CGROUP_RETRY: Policy = Policy::exact(Duration::from_secs(60), Duration::from_secs(60));
+/// Interval for rewriting the limits of the QoS cgroups, as upstream. Another process may have reset them, and
+/// cgroup v1 refuses a limit below the usage.
+pub const CGROUP_RECONCILE: Duration = Duration::from_secs(60);
 /// Interval for reconciling container cpusets, as upstream.
 pub const CPU_RECONCILE: Duration = Duration::from_secs(10);
 

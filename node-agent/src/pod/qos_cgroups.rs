@@ -15,14 +15,14 @@ use tracing::warn;
 
 use super::resources::{self, Qos};
 use crate::{
-    limits::CGROUP_RETRY,
+    limits::CGROUP_RECONCILE,
     measurements,
     options::Options,
     shared::Shared,
     sys::{Facts, cgroup::Limits},
 };
 
-/// Updates the limits as pods are added, removed and resized, until shutdown.
+/// Updates the limits as pods are added, removed and resized, and periodically, until shutdown.
 pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     let mut changes = shared.allocations.freed();
     let work = async {
@@ -37,7 +37,7 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
             tokio::select! {
                 // `changed` cannot fail, because `shared` owns the sender.
                 _ = changes.changed() => {}
-                () = tokio::time::sleep(CGROUP_RETRY.delay(1)), if !is_applied => {}
+                () = tokio::time::sleep(CGROUP_RECONCILE) => {}
             }
         }
     };

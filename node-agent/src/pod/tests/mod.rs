@@ -2,6 +2,7 @@
 
 mod admission;
 mod certificates;
+mod cgroups;
 mod crash;
 mod eviction;
 mod images;
