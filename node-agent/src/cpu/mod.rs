@@ -179,22 +179,27 @@ fn exclusive_count(pod: &Pod, container: &Container) -> usize {
     if is_entitled && millis % 1000 == 0 { usize::try_from(millis / 1000).unwrap_or(0) } else { 0 }
 }
 
-/// Assigns CPUs to all containers in a pod. Later containers reuse the CPUs of init containers first.
+/// Assigns CPUs to all containers in a pod. Sidecars and regular containers choose first, so that they get whole
+/// cores. Each init container then borrows the CPUs of the containers that start after it.
 fn assign(pod: &Pod, topology: &Topology, mut free: CpuSet) -> Result<Assignment, AdmitError> {
-    let (mut assignment, mut reusable) = (Assignment::new(), CpuSet::new());
-    for (role, container) in spec::containers(pod) {
-        let count = exclusive_count(pod, container);
-        if count == 0 {
-            continue;
-        }
-        let reused = topology.take(&reusable, count.min(reusable.len())).unwrap_or_default();
+    let mut take = |count: usize, reusable: &CpuSet| -> Result<CpuSet, AdmitError> {
+        let reused = topology.take(reusable, count.min(reusable.len())).unwrap_or_default();
         let fresh = topology
             .take(&free, count - reused.len())
             .ok_or_else(|| AdmitError::NotEnough(count, free.len() + reusable.len()))?;
-        let cpus = &reused | &fresh;
-        free = &free - &cpus;
-        reusable = if role == Role::Init { &reusable | &cpus } else { &reusable - &cpus };
-        assignment.insert(container.name.clone(), cpus);
+        free = &free - &fresh;
+        Ok(&reused | &fresh)
+    };
+    let all: Vec<_> = spec::containers(pod).filter(|(_, c)| exclusive_count(pod, c) > 0).collect();
+    let (mut assignment, mut later) = (Assignment::new(), CpuSet::new());
+    for (_, container) in all.iter().filter(|(role, _)| *role != Role::Init) {
+        assignment.insert(container.name.clone(), take(exclusive_count(pod, container), &CpuSet::new())?);
+    }
+    for (role, container) in all.into_iter().rev() {
+        if role == Role::Init {
+            assignment.insert(container.name.clone(), take(exclusive_count(pod, container), &later)?);
+        }
+        later = &later | &assignment[&container.name];
     }
     Ok(assignment)
 }
@@ -268,5 +273,21 @@ mod tests {
         };
         assert!(allows(Policy::None, "1", "2") && allows(Policy::Static, "500m", "700m"));
         assert!(!allows(Policy::Static, "1", "2") && !allows(Policy::Static, "500m", "1"));
+    }
+
+    #[test]
+    fn an_init_container_does_not_split_the_cores_of_later_containers() {
+        let machine = Topology(vec![(0..4).map(|cpu| [cpu, cpu + 4].into()).collect()]);
+        let mut sidecar = container("side", "2");
+        sidecar["restartPolicy"] = json!("Always");
+        for (init, expected) in [
+            (vec![container("init", "1")], vec!["1", "1,5"]),
+            (vec![sidecar.clone(), container("init", "3")], vec!["2,4,6", "1,5", "2,6"]),
+            (vec![container("init", "4"), sidecar], vec!["1-2,5-6", "1,5", "2,6"]),
+        ] {
+            let pod = pod(&init, &[container("web", "2")]);
+            let assigned = assign(&pod, &machine, (1..8).collect()).unwrap();
+            assert_eq!(assigned.values().map(set::format).collect::<Vec<_>>(), expected);
+        }
     }
 }
