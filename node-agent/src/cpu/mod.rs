@@ -91,7 +91,13 @@ impl Cpus {
             let taken = topology.take(&all, count).filter(|cpus| !cpus.is_empty());
             reserved = taken.ok_or_else(|| Error::Options(why.into()))?;
         }
-        let assigned = Checkpoints::load(options.pods_dir(), "cpus.json");
+        let assigned = Checkpoints::<Assignment>::load(options.pods_dir(), "cpus.json");
+        // The machine may have restarted with fewer CPUs. The affected pods get others when they are restored.
+        for uid in assigned.uids() {
+            if assigned.get(&uid).is_some_and(|has| has.values().any(|cpus| !cpus.is_subset(&all))) {
+                assigned.remove(&uid);
+            }
+        }
         Ok(Self {
             policy: options.cpu_manager_policy,
             topology,
@@ -288,6 +294,18 @@ mod tests {
             let pod = pod(&init, &[container("web", "2")]);
             let assigned = assign(&pod, &machine, (1..8).collect()).unwrap();
             assert_eq!(assigned.values().map(set::format).collect::<Vec<_>>(), expected);
+        }
+    }
+
+    #[test]
+    fn cpus_that_the_machine_has_lost_are_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let (root_dir, one) = (dir.path().to_owned(), pod(&[], &[container("one", "1")]));
+        let options = Options { root_dir, cpu_manager_policy: Policy::Static, ..Options::default() };
+        for (last, expected) in [(7, "7"), (3, "3")] {
+            let cpus = Cpus::load(&options, Topology(vec![vec![[0].into(), [last].into()]])).unwrap();
+            cpus.admit("a", &one).unwrap();
+            assert_eq!(cpus.of_container("a", "one"), expected);
         }
     }
 }
