@@ -61,6 +61,11 @@ impl Pool {
         self.reusable.iter().take(count).cloned().collect()
     }
 
+    /// Whether the next container needs devices beyond the required ones, and enough are free.
+    pub fn has_choice(&self, count: usize) -> bool {
+        (1..=self.free.len()).contains(&count.saturating_sub(self.reusable.len()))
+    }
+
     /// Takes `count` devices for a container: required first, then preferred, then any. Returns `None` if too
     /// few are available.
     pub fn take(&mut self, role: Role, count: usize, preferred: &[String]) -> Option<Ids> {
@@ -99,6 +104,7 @@ mod tests {
         let preferred = ["unknown", "e", "e", "d"].map(String::from);
         assert_eq!(pool.take(Role::Init, 2, &preferred), Some(ids("de")));
         assert_eq!((pool.required(1), pool.available().len()), (vec!["d".to_owned()], 5));
+        assert_eq!([2, 3, 5, 6].map(|count| pool.has_choice(count)), [false, true, true, false]);
         assert_eq!(pool.take(Role::Sidecar, 1, &[]), Some(ids("d")));
         assert_eq!(pool.take(Role::Regular, 2, &["c".to_owned(), "b".to_owned()]), Some(ids("ce")));
         assert_eq!(pool.take(Role::Regular, 3, &[]), None);

@@ -56,9 +56,7 @@ impl Plugin {
             must_include_device_ids: pool.required(count),
             allocation_size: i32::try_from(count).unwrap_or(i32::MAX),
         };
-        if !self.options.get_preferred_allocation_available
-            || container_request.available_device_ids.len() < count
-        {
+        if !self.options.get_preferred_allocation_available || !pool.has_choice(count) {
             return Ok(Vec::new());
         }
         let mut client = self.client.clone();
