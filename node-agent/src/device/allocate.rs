@@ -48,11 +48,24 @@ async fn allocate_resource(
 ) -> Result<Option<ContainerAllocateResponse>, Error> {
     let Some(mut assignment) = assignment(shared, pod, resource).await? else { return Ok(None) };
     let Some(granted) = assignment.containers.remove(container) else { return Ok(None) };
-    if assignment.pre_start {
-        wait_for(&shared.devices, resource).await?.0.pre_start(&granted.ids).await?;
-    }
+    pre_start(&shared.devices, resource, &granted.ids, assignment.pre_start).await?;
     let bytes = STANDARD.decode(granted.response)?;
     Ok(Some(ContainerAllocateResponse::decode(bytes.as_slice())?))
+}
+
+/// Calls `PreStartContainer` if the current plugin requires it. Waits for a disconnected plugin only if the
+/// call `was_required` when the devices were allocated.
+async fn pre_start(plugins: &Plugins, resource: &str, ids: &Ids, was_required: bool) -> Result<(), Error> {
+    let connected = plugins.resources.borrow().get(resource).and_then(|known| known.plugin.clone());
+    let plugin = match connected {
+        Some(plugin) => plugin,
+        None if was_required => wait_for(plugins, resource).await?.0,
+        None => return Ok(()),
+    };
+    if plugin.options.pre_start_required {
+        plugin.pre_start(ids).await?;
+    }
+    Ok(())
 }
 
 /// Returns a pod's devices of a resource, and assigns them first if needed. Returns `None` if the resource has
@@ -200,5 +213,21 @@ mod tests {
         };
         assert_eq!(granted("/dev/null"), ["/dev/null /dev/given r"]);
         assert!(granted("/dev/pts").contains(&"/dev/pts/ptmx /dev/given/ptmx r".to_owned()));
+    }
+
+    #[tokio::test]
+    async fn the_current_plugin_decides_whether_it_is_called_before_a_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = crate::Options { root_dir: dir.path().to_owned(), ..crate::Options::default() };
+        let (plugins, socket) = (Plugins::load(&options).0, dir.path().join("gpu.sock"));
+        crate::device::fake::serve(&socket);
+        let mut plugin = Plugin::connect("a.com/gpu", &socket).await.unwrap();
+        for is_required in [false, true] {
+            plugin.options.pre_start_required = is_required;
+            let known = crate::device::Resource { plugin: Some(plugin.clone()), ..Default::default() };
+            plugins.resources.send_replace([("a.com/gpu".to_owned(), known)].into());
+            let refused = pre_start(&plugins, "a.com/gpu", &Ids::new(), !is_required).await.is_err();
+            assert_eq!(refused, is_required);
+        }
     }
 }

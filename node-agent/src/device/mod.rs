@@ -17,6 +17,8 @@
 //! | [`allocate`] | allocates devices to containers |
 
 pub mod allocate;
+#[cfg(test)]
+mod fake;
 pub mod plan;
 pub mod plugin;
 pub mod registration;
@@ -93,7 +95,7 @@ struct Assignment {
     /// The kernel's boot ID at the time of allocation. A different ID indicates a reboot, which invalidates
     /// the plugin's device setup.
     boot_id: String,
-    /// Whether the plugin requires `PreStartContainer` before each container start.
+    /// Whether the plugin required `PreStartContainer`. Applies while it is disconnected.
     pre_start: bool,
     containers: BTreeMap<String, AssignedDevices>,
     /// The NUMA nodes of each device at the time of allocation.
