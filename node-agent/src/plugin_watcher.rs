@@ -152,9 +152,8 @@ impl Registry {
         self.known.remove(&socket);
         let shared = Arc::clone(&self.shared);
         self.tasks.spawn(async move {
-            // Deregister the socket as both a CSI and a DRA driver; each call ignores sockets that it
-            // does not know. Device plugins need no call, because they are removed when their
-            // `ListAndWatch` stream ends.
+            // Each call ignores sockets that it does not know.
+            device::registration::deregister(&shared.devices, &socket);
             csi::registration::deregister(&shared, &socket).await;
             dra::registration::deregister(&shared.dra, &socket);
             Ok(())
@@ -252,7 +251,9 @@ async fn register(shared: &Shared, socket: &Path) -> Result<(), Error> {
             csi::registration::register(shared, name, versions, &endpoint, socket).await.map_err(Error::Csi)
         }
         "DRAPlugin" => dra::registration::register(&shared.dra, name, versions, &endpoint, socket),
-        "DevicePlugin" => device::registration::register(&shared.devices, name, versions, &endpoint).await,
+        "DevicePlugin" => {
+            device::registration::register(&shared.devices, name, versions, &endpoint, Some(socket)).await
+        }
         other => Err(Error::UnknownType(other.to_owned(), socket.to_owned())),
     };
     let error = outcome.as_ref().err().map(|error| chain(error)).unwrap_or_default();

@@ -29,6 +29,7 @@ use k8s_openapi::api::core::v1::{Pod, ResourceHealth, ResourceStatus};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
 
 use self::{plan::Ids, plugin::Plugin};
 use crate::{
@@ -73,6 +74,8 @@ pub struct Plugins {
     promised: Mutex<BTreeMap<String, BTreeMap<String, usize>>>,
     /// Serializes device selection per resource.
     choosing: KeyedMutex<String>,
+    /// Disconnects each plugin that the plugin watcher found, by registration socket.
+    discovered: Mutex<BTreeMap<PathBuf, CancellationToken>>,
     arrivals: mpsc::Sender<Plugin>,
 }
 
@@ -134,6 +137,7 @@ impl Plugins {
             assigned: Checkpoints::load(options.pods_dir(), "devices.json"),
             promised: Mutex::default(),
             choosing: KeyedMutex::default(),
+            discovered: Mutex::default(),
             arrivals,
         };
         (plugins, arrived)

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use proto::device_plugin::{self as v1, device_plugin_client::DevicePluginClient};
+use tokio_util::sync::CancellationToken;
 use tonic::{Streaming, transport::Channel};
 
 use super::{
@@ -21,6 +22,8 @@ pub struct Plugin {
     pub resource: String,
     /// The optional calls that the plugin supports.
     pub options: v1::DevicePluginOptions,
+    /// Canceled when the plugin removes its registration socket.
+    pub(super) deregistered: CancellationToken,
     client: DevicePluginClient<Channel>,
 }
 
@@ -38,7 +41,7 @@ impl Plugin {
         let mut client = DevicePluginClient::new(socket::channel(socket));
         let call = client.get_device_plugin_options(v1::Empty {});
         let options = call_plugin("GetDevicePluginOptions", PLUGIN_TIMEOUT, call).await?;
-        Ok(Self { resource: resource.to_owned(), options, client })
+        Ok(Self { resource: resource.to_owned(), options, deregistered: CancellationToken::new(), client })
     }
 
     /// Streams the full device list, initially and after each change, until the plugin exits.

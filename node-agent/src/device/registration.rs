@@ -42,12 +42,14 @@ pub async fn run(shared: Arc<Shared>, arrived: mpsc::Receiver<Plugin>, shutdown:
     shutdown.run_until_cancelled(work).await;
 }
 
-/// Registers a plugin, replacing any earlier plugin for the same resource.
+/// Registers a plugin, replacing any earlier plugin for the same resource. `discovered_at` is its socket in the
+/// plugin registration directory, if it has one.
 pub async fn register(
     plugins: &Plugins,
     resource: &str,
     versions: &[String],
     socket: &Path,
+    discovered_at: Option<&Path>,
 ) -> Result<(), Error> {
     if !versions.iter().any(|version| version == VERSION) {
         return Err(Error::DeviceVersions(versions.to_vec(), VERSION));
@@ -60,7 +62,18 @@ pub async fn register(
         return Err(Error::TooManyResources(known.len()));
     }
     let plugin = Plugin::connect(resource, socket).await?;
+    if let Some(path) = discovered_at {
+        plugins.discovered.lock().insert(path.to_owned(), plugin.deregistered.clone());
+    }
     plugins.arrivals.send(plugin).await.map_err(|_| Error::ShuttingDown)
+}
+
+/// Disconnects the plugin that was discovered at `socket`, if any.
+pub fn deregister(plugins: &Plugins, socket: &Path) {
+    let removed = plugins.discovered.lock().remove(socket);
+    if let Some(deregistered) = removed {
+        deregistered.cancel();
+    }
 }
 
 async fn serve(shared: &Arc<Shared>) {
@@ -102,7 +115,7 @@ impl Registration for Service {
                 "the endpoint {endpoint:?} is not in the directory of kubelet.sock"
             )));
         };
-        match register(&self.shared.devices, &resource_name, &[version], &socket).await {
+        match register(&self.shared.devices, &resource_name, &[version], &socket, None).await {
             Ok(()) => Ok(Response::new(v1::Empty {})),
             Err(error) => {
                 let error = chain(&error);
@@ -141,7 +154,8 @@ async fn follow_all(plugins: &Plugins, mut arrived: mpsc::Receiver<Plugin>) {
 async fn follow(plugins: &Plugins, plugin: Plugin) {
     let resource = plugin.resource.clone();
     info!(resource, "a device plugin has registered");
-    let ended = listen(plugins, plugin).await;
+    let deregistered = plugin.deregistered.clone();
+    let ended = deregistered.run_until_cancelled(listen(plugins, plugin)).await.unwrap_or(Ok(()));
     warn!(resource, error = ended.err().map(|error| chain(&error)), "a device plugin has disconnected");
     change(plugins, &resource, |known| (known.plugin, known.healthy) = (None, Ids::new()));
     expire(plugins, resource).await;
@@ -207,5 +221,24 @@ mod tests {
         let mut connecting = Box::pin(Plugin::connect("a.com/gpu", &path));
         let early = tokio::time::timeout(std::time::Duration::from_millis(200), &mut connecting).await;
         assert!(early.is_err(), "the agent is still waiting");
+    }
+
+    #[tokio::test]
+    async fn a_plugin_that_removes_its_registration_socket_is_disconnected() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = crate::Options { root_dir: dir.path().to_owned(), ..crate::Options::default() };
+        let ((plugins, arrived), socket) = (Plugins::load(&options), dir.path().join("gpu.sock"));
+        crate::device::fake::serve(&socket);
+        let check = async {
+            let mut known = plugins.resources.subscribe();
+            register(&plugins, "a.com/gpu", &[VERSION.to_owned()], &socket, Some(&socket)).await.unwrap();
+            known.wait_for(|all| !all.is_empty()).await.unwrap();
+            deregister(&plugins, &socket);
+            known.wait_for(|all| all["a.com/gpu"].healthy.is_empty()).await.unwrap();
+        };
+        tokio::select! {
+            () = Box::pin(follow_all(&plugins, arrived)) => unreachable!("it runs until shutdown"),
+            () = Box::pin(check) => {}
+        }
     }
 }
