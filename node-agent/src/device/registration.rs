@@ -13,6 +13,7 @@ use std::{
 
 use client::error::chain;
 use futures::future::BoxFuture;
+use k8s_openapi::api::core::v1::NodeStatus;
 use proto::device_plugin::{
     self as v1,
     registration_server::{Registration, RegistrationServer},
@@ -182,24 +183,50 @@ fn numa_nodes(device: &v1::Device) -> Option<(String, Vec<i64>)> {
 /// Removes a disconnected plugin's devices after the grace period.
 async fn expire(plugins: &Plugins, resource: String) {
     tokio::time::sleep(limits::DEVICE_PLUGIN_GRACE).await;
-    change(plugins, &resource, |known| known.all.clear());
+    change_all(plugins, |resources| {
+        if let Some(known) = resources.get_mut(&resource) {
+            known.all.clear();
+        }
+    });
 }
 
-/// Updates a resource and checkpoints the device list if it changed.
-fn change(plugins: &Plugins, resource: &str, edit: impl FnOnce(&mut Resource)) {
-    let devices = || -> BTreeMap<String, Ids> {
-        let resources = plugins.resources.borrow();
-        let present = resources.iter().filter(|(_, known)| !known.all.is_empty());
-        present.map(|(name, known)| (name.clone(), known.all.clone())).collect()
+/// Forgets the resources of expired plugins, so that an administrator can advertise them. Keeps those that the
+/// Node still offers or that a pod requests, because pods would start without their devices.
+pub fn forget_expired(plugins: &Plugins, status: &NodeStatus) {
+    let promised = plugins.promised.lock();
+    let is_unused = |name: &String, known: &Resource| {
+        let capacity = status.capacity.as_ref().and_then(|all| all.get(name));
+        known.plugin.is_none()
+            && known.all.is_empty()
+            && capacity.is_none_or(|count| count.0 == "0")
+            && !promised.values().any(|demands| demands.contains_key(name))
     };
-    let before = devices();
-    plugins.resources.send_modify(|resources| edit(resources.entry(resource.to_owned()).or_default()));
-    let after = devices();
-    if after != before
-        && let Err(error) = checkpoint::write(&plugins.resources_file, &after)
-    {
-        warn!(%error, "cannot checkpoint devices; after a restart they are unknown until their plugins register");
+    let has_any = plugins.resources.borrow().iter().any(|(name, known)| is_unused(name, known));
+    if has_any {
+        change_all(plugins, |resources| resources.retain(|name, known| !is_unused(name, known)));
     }
+}
+
+fn change(plugins: &Plugins, resource: &str, edit: impl FnOnce(&mut Resource)) {
+    change_all(plugins, |resources| edit(resources.entry(resource.to_owned()).or_default()));
+}
+
+/// Updates the resources and checkpoints their device lists if those changed.
+fn change_all(plugins: &Plugins, edit: impl FnOnce(&mut BTreeMap<String, Resource>)) {
+    let devices = |resources: &BTreeMap<String, Resource>| -> BTreeMap<String, Ids> {
+        resources.iter().map(|(name, known)| (name.clone(), known.all.clone())).collect()
+    };
+    // Write under the lock, so that concurrent changes reach the disk in order.
+    plugins.resources.send_modify(|resources| {
+        let before = devices(resources);
+        edit(resources);
+        let after = devices(resources);
+        if after != before
+            && let Err(error) = checkpoint::write(&plugins.resources_file, &after)
+        {
+            warn!(%error, "cannot checkpoint devices; after a restart they are unknown until their plugins register");
+        }
+    });
 }
 
 #[cfg(test)]
@@ -239,6 +266,24 @@ mod tests {
         tokio::select! {
             () = Box::pin(follow_all(&plugins, arrived)) => unreachable!("it runs until shutdown"),
             () = Box::pin(check) => {}
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_expired_resource_is_remembered_while_it_is_offered_or_requested() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = crate::Options { root_dir: dir.path().to_owned(), ..crate::Options::default() };
+        let plugins = Plugins::load(&options).0;
+        change(&plugins, "a.com/gpu", |known| known.all = ["a".to_owned()].into());
+        expire(&plugins, "a.com/gpu".to_owned()).await;
+        for (capacity, requested, expected) in
+            [("1", "b.com/nic", 1), ("0", "a.com/gpu", 1), ("0", "b.com/nic", 0)]
+        {
+            plugins.promised.lock().insert("uid".to_owned(), [(requested.to_owned(), 1)].into());
+            let status = serde_json::json!({"capacity": {"a.com/gpu": capacity}});
+            forget_expired(&plugins, &serde_json::from_value(status).unwrap());
+            let restarted = Plugins::load(&options).0;
+            assert_eq!((plugins.counts().len(), restarted.counts().len()), (expected, expected));
         }
     }
 }

@@ -216,6 +216,9 @@ impl Registrar {
             self.record([events::of_cordon(name, is_cordoned)]);
         }
         let status = status::stored(&node);
+        if self.shared.allocations.is_complete() {
+            crate::device::registration::forget_expired(&self.shared.devices, &status);
+        }
         let advertised = status::extended_resource_changes(&status, &self.shared.devices.counts());
         if !advertised.is_empty() {
             // Use a resource version precondition, because an administrator may have changed the Node's
