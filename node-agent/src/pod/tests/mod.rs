@@ -4,6 +4,7 @@ mod admission;
 mod certificates;
 mod cgroups;
 mod crash;
+mod devices;
 mod eviction;
 mod images;
 mod lifecycle;

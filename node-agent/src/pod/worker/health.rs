@@ -1,8 +1,8 @@
-//! Tracks the probe results of a pod's containers.
+//! Tracks the health of a pod's containers and devices.
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::ContainerStatus;
+use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
 
 use super::Worker;
 use crate::{
@@ -38,6 +38,23 @@ impl Worker {
             let has_hook = spec.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
             health.started &= !(has_hook && self.memory.is_starting(&container.name));
             self.memory.health.insert(container.id.clone(), health);
+        }
+    }
+
+    /// Adds the health of each container's devices. A pod that has ended keeps the last health of its device
+    /// plugins' devices, which may explain its failure.
+    pub(super) fn add_device_health(&self, status: &mut PodStatus) {
+        let is_released = spec::has_ended(status) && !self.shared.devices.holds(&self.uid);
+        for row in status.init_container_statuses.iter_mut().chain(&mut status.container_statuses).flatten() {
+            let mut health = self.shared.devices.health(&self.uid, &row.name);
+            if is_released {
+                let rows = self.last.init_container_statuses.iter().chain(&self.last.container_statuses);
+                let same = rows.flatten().filter(|last| last.name == row.name);
+                let reported = same.flat_map(|last| last.allocated_resources_status.iter().flatten());
+                health.extend(reported.filter(|resource| !resource.name.starts_with("claim:")).cloned());
+            }
+            health.extend(self.shared.dra.health(&self.pod, &row.name));
+            row.allocated_resources_status = (!health.is_empty()).then_some(health);
         }
     }
 

@@ -362,15 +362,11 @@ impl Worker {
         let node = status::Node { ips, runtime: self.shared.node.read().runtime.clone() };
         let context = Context { pod: &self.pod, observed, memory: &self.memory, last: &self.last, now };
         let mut status = status::generate(context, plan, &node, &self.last);
+        self.add_device_health(&mut status);
         if spec::has_ended(&status) && !status::may_still_run(context) {
             // Release the pod's resources before the scheduler sees its terminal phase, so that the next pod
             // scheduled here passes admission.
             self.shared.release(&self.uid);
-        }
-        for row in status.init_container_statuses.iter_mut().chain(&mut status.container_statuses).flatten() {
-            let mut health = self.shared.devices.health(&self.uid, &row.name);
-            health.extend(self.shared.dra.health(&self.pod, &row.name));
-            row.allocated_resources_status = (!health.is_empty()).then_some(health);
         }
         self.shared.reporter.report(&self.pod, &status);
         self.shared.terminations.count(&self.last, &status);
