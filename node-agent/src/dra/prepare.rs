@@ -95,37 +95,44 @@ async fn prepare_at(client: &Client, driver: &str, claims: &mut [Claim]) -> Resu
     Ok(())
 }
 
-/// Unprepares a terminated pod's claims, except those that other pods still use.
+/// Unprepares a terminated pod's claims, except those that other pods still use. Calls each driver once.
 pub async fn unprepare(drivers: &Drivers, uid: &str) -> Result<(), Error> {
-    for claim in drivers.claims(uid) {
-        let _turn = drivers.calling.lock(claim.uid.clone()).await;
-        let is_shared = drivers.claims.with_all(|pods| {
-            pods.iter()
-                .any(|(other, claims)| other != uid && claims.iter().any(|theirs| theirs.uid == claim.uid))
-        });
-        if !is_shared {
-            drivers.prepared.lock().remove(&claim.uid);
-            for driver in claim.drivers.keys() {
-                unprepare_at(drivers, driver, &claim).await?;
-            }
-        }
-        drivers.claims.update(uid, |claims| claims.retain(|known| known.uid != claim.uid))?;
+    let (mut claims, mut turns) = (drivers.claims(uid), Vec::new());
+    claims.sort_by(|a, b| a.uid.cmp(&b.uid));
+    for claim in &claims {
+        turns.push(drivers.calling.lock(claim.uid.clone()).await);
+    }
+    let count = claims.len();
+    drivers.claims.with_all(|pods| {
+        let others = || pods.iter().filter(|(other, _)| *other != uid).flat_map(|(_, theirs)| theirs);
+        claims.retain(|claim| others().all(|theirs| theirs.uid != claim.uid));
+    });
+    if claims.len() < count && !claims.is_empty() {
+        // Give up the shared claims first, so that a failure below does not keep them prepared.
+        drivers.claims.update(uid, |known| known.clone_from(&claims))?;
+    }
+    drivers.prepared.lock().retain(|known, _| claims.iter().all(|claim| claim.uid != *known));
+    let names: BTreeSet<&String> = claims.iter().flat_map(|claim| claim.drivers.keys()).collect();
+    for driver in names {
+        unprepare_at(drivers, driver, &claims).await?;
     }
     drivers.claims.remove(uid);
+    drop(turns);
     Ok(())
 }
 
-async fn unprepare_at(drivers: &Drivers, driver: &str, claim: &Claim) -> Result<(), Error> {
+async fn unprepare_at(drivers: &Drivers, driver: &str, claims: &[Claim]) -> Result<(), Error> {
+    const METHOD: &str = "NodeUnprepareResources";
     let client = drivers.wait_for(driver).await?;
-    let request = v1::NodeUnprepareResourcesRequest { claims: vec![message(claim)] };
-    let mut responses: v1::NodeUnprepareResourcesResponse =
-        client.call("NodeUnprepareResources", request).await?;
-    let name = claim.name.clone();
-    match responses.claims.remove(&claim.uid) {
+    let batch: Vec<v1::Claim> =
+        claims.iter().filter(|claim| claim.drivers.contains_key(driver)).map(message).collect();
+    let request = v1::NodeUnprepareResourcesRequest { claims: batch.clone() };
+    let mut responses: v1::NodeUnprepareResourcesResponse = client.call(METHOD, request).await?;
+    batch.into_iter().try_for_each(|claim| match responses.claims.remove(&claim.uid) {
         Some(response) if response.error.is_empty() => Ok(()),
-        Some(response) => Err(Error::Refused("NodeUnprepareResources", name, response.error)),
-        None => Err(Error::Skipped("NodeUnprepareResources", name)),
-    }
+        Some(response) => Err(Error::Refused(METHOD, claim.name, response.error)),
+        None => Err(Error::Skipped(METHOD, claim.name)),
+    })
 }
 
 fn checkpoint_claims(drivers: &Drivers, uid: &str, claims: &[Claim]) -> Result<(), checkpoint::Error> {

@@ -18,9 +18,9 @@ use super::{
 };
 use crate::{Options, sys::socket};
 
-/// Records the claim UIDs of each `NodePrepareResources` call.
+/// Records the claim UIDs of each `NodePrepareResources` call, and of each `NodeUnprepareResources` call.
 #[derive(Clone, Default)]
-struct Driver(Arc<Mutex<Vec<String>>>);
+struct Driver(Arc<Mutex<Vec<String>>>, Arc<Mutex<Vec<String>>>);
 
 #[tonic::async_trait]
 impl DraPlugin for Driver {
@@ -38,7 +38,9 @@ impl DraPlugin for Driver {
         &self,
         request: Request<v1::NodeUnprepareResourcesRequest>,
     ) -> Result<Response<v1::NodeUnprepareResourcesResponse>, Status> {
-        let claims = request.into_inner().claims.into_iter().map(|claim| (claim.uid, Default::default()));
+        let uids: Vec<String> = request.into_inner().claims.into_iter().map(|claim| claim.uid).collect();
+        self.1.lock().push(uids.join(","));
+        let claims = uids.into_iter().map(|uid| (uid, Default::default()));
         Ok(Response::new(v1::NodeUnprepareResourcesResponse { claims: claims.collect() }))
     }
 }
@@ -77,6 +79,10 @@ async fn claims_are_prepared_together_and_once() {
     unprepare(&drivers, "one").await.unwrap();
     prepare_claims(&drivers, "three", vec![claim("a", "1"), claim("b", "2")]).await.unwrap();
     assert_eq!(*driver.0.lock(), ["1,2", "2"]);
+    for uid in ["two", "three"] {
+        unprepare(&drivers, uid).await.unwrap();
+    }
+    assert_eq!(*driver.1.lock(), ["2", "1,2"]);
 }
 
 #[tokio::test]
