@@ -16,7 +16,7 @@ use tracing::warn;
 
 use crate::{
     device::{Plugins, plan::Ids},
-    dra::claim::{self, UsedDevice},
+    dra::claim::{self, Claim, UsedDevice},
     shared::Shared,
     spec::{self, Role},
     sys::socket,
@@ -109,9 +109,6 @@ impl Service {
 
     fn of_container(&self, pod: &Pod, container: &Container) -> v1::ContainerResources {
         let uid = spec::uid(pod);
-        let claims = self.shared.dra.claims(uid);
-        // Report no devices until the claims are prepared.
-        let used = claim::devices(pod, container, &claims).unwrap_or_default();
         v1::ContainerResources {
             name: container.name.clone(),
             devices: devices(&self.shared.devices, self.shared.devices.of_container(uid, &container.name)),
@@ -123,7 +120,7 @@ impl Service {
                 .flatten()
                 .map(i64::from)
                 .collect(),
-            dynamic_resources: used.chunk_by(|a, b| a.claim.uid == b.claim.uid).map(of_claim).collect(),
+            dynamic_resources: of_claims(pod, container, &self.shared.dra.claims(uid)),
         }
     }
 }
@@ -147,8 +144,10 @@ fn devices(plugins: &Plugins, by_resource: BTreeMap<String, Ids>) -> Vec<v1::Con
     rows
 }
 
-/// Converts the devices of one claim. `devices` must not be empty.
-fn of_claim(devices: &[UsedDevice<'_>]) -> v1::DynamicResource {
+/// Returns one entry for each claim of a container, with no devices until its claims are prepared.
+fn of_claims(pod: &Pod, container: &Container, claims: &[Claim]) -> Vec<v1::DynamicResource> {
+    let requests = claim::requests(pod, container).unwrap_or_default();
+    let devices = claim::devices(pod, container, claims).unwrap_or_default();
     let row = |used: &UsedDevice<'_>| v1::ClaimResource {
         cdi_devices: used.device.cdi.iter().map(|name| v1::CdiDevice { name: name.clone() }).collect(),
         driver_name: used.driver.to_owned(),
@@ -156,9 +155,31 @@ fn of_claim(devices: &[UsedDevice<'_>]) -> v1::DynamicResource {
         device_name: used.device.name.clone(),
         share_id: used.device.share.clone(),
     };
-    v1::DynamicResource {
-        claim_name: devices[0].claim.name.clone(),
-        claim_namespace: devices[0].claim.namespace.clone(),
-        claim_resources: devices.iter().map(row).collect(),
+    let entry = |claim: &Claim| v1::DynamicResource {
+        claim_name: claim.name.clone(),
+        claim_namespace: claim.namespace.clone(),
+        claim_resources: devices.iter().filter(|used| used.claim.uid == claim.uid).map(row).collect(),
+    };
+    claims.iter().filter(|claim| requests.iter().any(|(name, _)| *name == claim.name)).map(entry).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_claim_is_listed_even_if_its_driver_returned_no_devices() {
+        let container = json!({"name": "web", "resources": {"claims": [{"name": "own"}]}});
+        let spec =
+            json!({"containers": [container], "resourceClaims": [{"name": "own", "resourceClaimName": "a"}]});
+        let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
+        let claims: [Claim; 2] = ["a", "b"].map(|name| {
+            serde_json::from_value(json!({"namespace": "n", "name": name, "uid": name, "drivers": {"d": []}}))
+                .unwrap()
+        });
+        let listed = of_claims(&pod, &spec::regular(&pod)[0], &claims);
+        assert_eq!(Vec::from_iter(listed.iter().map(|entry| entry.claim_name.as_str())), ["a"]);
     }
 }

@@ -173,7 +173,10 @@ fn select<'a>(requests: &[(&str, Option<&str>)], claims: &'a [Claim]) -> Result<
 }
 
 /// Returns the ResourceClaims that a container references, each with its optional request name.
-fn requests<'a>(pod: &'a Pod, container: &'a Container) -> Result<Vec<(&'a str, Option<&'a str>)>, Error> {
+pub(crate) fn requests<'a>(
+    pod: &'a Pod,
+    container: &'a Container,
+) -> Result<Vec<(&'a str, Option<&'a str>)>, Error> {
     let mut all = Vec::new();
     for claim_ref in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
         let request = claim_ref.request.as_deref().filter(|request| !request.is_empty());
