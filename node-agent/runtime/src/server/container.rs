@@ -15,6 +15,7 @@ use super::{Runtime, blocking, new_id, now_ns};
 use crate::cdi;
 use crate::error::{Error, Result};
 use crate::image::Image;
+use crate::image::store::Lease;
 use crate::limits::{
     EXEC_SYNC_OUTPUT_BYTES_MAX, IMAGE_VOLUMES_MAX, KILL_TIMEOUT, LAYER_BYTES_ALWAYS, PATH_BYTES_MAX,
 };
@@ -43,6 +44,8 @@ pub struct Container {
     pub last_walk: Mutex<Option<Walk>>,
     /// Set once the stop signal has been sent.
     stop_signaled: OnceCell<()>,
+    /// Protects the container's layers from an image removal that listed the containers before it existed.
+    leases: Vec<Arc<Lease>>,
 }
 
 impl Container {
@@ -135,7 +138,11 @@ impl Runtime {
             return Err(Error::Invalid("a container needs a name".into()));
         }
         let wanted = config.image.as_ref().map(|image| image.image.clone()).unwrap_or_default();
-        let image = self.images.find(&wanted).ok_or(Error::NotFound { kind: "image", id: wanted })?;
+        let (image, lease) = self.images.hold(&wanted)?;
+        let mut leases = vec![lease];
+        for volume in config.mounts.iter().filter_map(|mount| mount.image.as_ref()) {
+            leases.push(self.images.hold(&volume.image)?.1);
+        }
         let name = self.reserve_name(container_name(&config, &sandbox.id))?;
         let id = new_id();
         let directory = sandbox.directory.join("containers").join(&id);
@@ -150,7 +157,8 @@ impl Runtime {
         if created.is_err() {
             files::remove_all(&directory)?;
         }
-        let container = created?;
+        let mut container = created?;
+        container.leases.extend(leases);
         let state: State = files::read_json(&directory.join("state.json"))?;
         container.state.send_replace(Some(state));
         name.keep();
@@ -482,6 +490,7 @@ pub fn container_of(
         cpu_rate: CpuRate::default(),
         last_walk: Mutex::default(),
         stop_signaled: OnceCell::new(),
+        leases: Vec::new(),
     }
 }
 

@@ -3,7 +3,7 @@
 use proto::cri::*;
 use serde_json::json;
 
-use crate::support::{in_a_pod, shell};
+use crate::support::{in_a_pod, shell, until};
 
 #[test]
 fn a_container_gets_the_cdi_device_that_it_names() {
@@ -39,5 +39,32 @@ fn a_container_gets_the_cdi_device_that_it_names() {
 
         let refused = node.try_create(pod, requesting("other", "example.com/log=1")).await.unwrap_err();
         assert!(refused.message().contains("unresolvable CDI device \"example.com/log=1\""), "{refused}");
+    });
+}
+
+#[test]
+fn an_image_removal_spares_the_layers_of_a_container_that_is_being_created() {
+    in_a_pod("creating", async |node, pod| {
+        // The hook of a CDI device pauses the creation.
+        let (paused, resumed) = (node.path("paused"), node.path("resumed"));
+        let script =
+            format!(": > {}; until [ -e {} ]; do sleep 0.05; done", paused.display(), resumed.display());
+        let hook = json!({"hookName": "createContainer", "path": "/bin/sh", "args": ["sh", "-c", script]});
+        let spec =
+            json!({"kind": "a.com/b", "devices": [{"name": "c", "containerEdits": {"hooks": [hook]}}]});
+        std::fs::create_dir(node.path("cdi")).unwrap();
+        std::fs::write(node.path("cdi/pause.json"), spec.to_string()).unwrap();
+        let config = ContainerConfig {
+            cdi_devices: vec![CdiDevice { name: "a.com/b=c".into() }],
+            ..shell("main", "true")
+        };
+        let (mut images, request) = (node.images.clone(), RemoveImageRequest { image: config.image.clone() });
+        let remove = async {
+            until("the hook runs", async || paused.exists()).await;
+            images.remove_image(request).await.unwrap();
+            std::fs::write(&resumed, "").unwrap();
+        };
+        let (status, ()) = tokio::join!(node.run_to_exit(pod, config), remove);
+        assert_eq!(status.exit_code, 0);
     });
 }

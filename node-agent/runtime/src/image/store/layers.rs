@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::{Store, digest_of};
+use super::{Image, Store, digest_of};
 use crate::error::{Error, Result};
 use crate::image::config::ImageConfig;
 use crate::image::implicit_directories::ImplicitDirectories;
@@ -52,7 +52,7 @@ pub struct Layer {
     diff_id: String,
 }
 
-/// Protects layers from garbage collection while their image is being pulled or imported.
+/// Protects layers from garbage collection while their image is being pulled, imported or used.
 #[derive(Debug)]
 pub struct Lease {
     /// The leased layers, base layer first.
@@ -102,14 +102,28 @@ impl Store {
             let chain_id = chain_id(layers.last().map(|parent| parent.chain_id.as_str()), diff_id);
             layers.push(Layer { chain_id, diff_id: diff_id.clone() });
         }
-        let lease = Arc::new(Lease { layers });
         // Wait for any running sweep of unused layers. It would not see the new lease and could delete the
         // leased layers.
         let _no_sweep = self.layers.lock();
-        let mut leases = self.leases.lock();
+        Ok(self.register(layers))
+    }
+
+    /// Finds an image, and keeps its layers until the lease is dropped, even if the image is removed.
+    pub fn hold(&self, name: &str) -> Result<(Image, Arc<Lease>)> {
+        let missing = || Error::NotFound { kind: "image", id: name.into() };
+        let image = self.find(name).ok_or_else(missing)?;
+        // A sweep compares directory names, so a truncated chain ID suffices.
+        let layer = |name: &String| Layer { chain_id: name.clone(), diff_id: String::new() };
+        let lease = self.register(image.layers.iter().map(layer).collect());
+        // A sweep reads the catalog before the leases, so it now sees either the image or the lease.
+        self.find(&image.id).map(|image| (image, lease)).ok_or_else(missing)
+    }
+
+    fn register(&self, layers: Vec<Layer>) -> Arc<Lease> {
+        let (lease, mut leases) = (Arc::new(Lease { layers }), self.leases.lock());
         leases.retain(|other| other.strong_count() > 0);
         leases.push(Arc::downgrade(&lease));
-        Ok(lease)
+        lease
     }
 
     /// Returns the sources from which a layer was pulled with credentials, or `None` if the layer is not
