@@ -63,7 +63,7 @@ impl<'a> Metadata<'a> {
             target: target.or_else(|| Some(entry.link_name_bytes()?.into_owned())).unwrap_or_default(),
             uid,
             gid,
-            mode: zero_if_blank(&fields.mode, header.mode())? & 0o7777,
+            mode: mode(header)? & 0o7777,
             // As in containerd, a time outside the range of 64-bit nanoseconds becomes the epoch.
             modified: modified.filter(|time| i64::try_from(time.as_nanos()).is_ok()).unwrap_or_default(),
             records,
@@ -159,6 +159,15 @@ fn time(bytes: &[u8]) -> Option<Duration> {
 
 fn number(bytes: &[u8]) -> io::Result<u64> {
     std::str::from_utf8(bytes).ok().and_then(|text| text.parse().ok()).ok_or_else(malformed)
+}
+
+/// Reads the mode, which the `tar` crate expects in octal. Go writes it in binary if it has high bits, as it
+/// does when a tool copies a directory's or a symlink's `FileMode` into the header.
+fn mode(header: &Header) -> io::Result<u32> {
+    match header.as_old().mode {
+        [0x80..=0xff, .., high, low] => Ok(u16::from_be_bytes([high, low]).into()),
+        field => zero_if_blank(&field, header.mode()),
+    }
 }
 
 fn zero_if_blank<T: Default>(field: &[u8], value: io::Result<T>) -> io::Result<T> {

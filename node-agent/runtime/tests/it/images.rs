@@ -528,6 +528,8 @@ fn irregular_archives_unpack_as_in_containerd() {
     let mut old_directory = tar::Header::new_old();
     old_directory.as_old_mut().name[..4].copy_from_slice(b"old/");
     old_directory.set_size(0);
+    // Go's `ModeDir | 0o750`, in binary.
+    old_directory.as_old_mut().mode = [0x80, 0, 0, 0, 0x80, 0, 0x01, 0xe8];
     old_directory.set_cksum();
     let records = pax(&["uid=123456"]);
     let rest = tar_of(&[
@@ -543,6 +545,7 @@ fn irregular_archives_unpack_as_in_containerd() {
     assert_eq!(unpack::unpack(&layer[..], directory.path()).unwrap().diff_id, digest_of(&layer));
     assert_eq!(directory.path().join("usr/lib/file").metadata().unwrap().uid(), 123_456);
     assert_eq!(std::fs::read(directory.path().join("old/last")).unwrap(), b"x");
+    assert_eq!(directory.path().join("old").metadata().unwrap().mode() & 0o7777, 0o750);
 }
 
 #[test]
