@@ -76,8 +76,8 @@ fn unpack_within(archive: impl Read, directory: &Path, cpu_time: Duration) -> Re
         let mut ignored = entry.take(limits::LAYER_HEADER_BYTES_MAX as u64);
         io::copy(&mut ignored, &mut io::sink()).map_err(failed)?;
     }
-    // Adding files changes a directory's mtime, so set directory times last, deepest first.
-    for (path, time) in directories.iter().rev() {
+    // Adding files changes a directory's mtime, so set directory times last.
+    for (path, time) in &directories {
         budget.check_time().and_then(|()| layer.set_time(path, *time)).map_err(failed)?;
     }
     // Data after the end-of-archive blocks is part of the digest.
@@ -483,8 +483,8 @@ fn replace_unless_directory(parent: &OwnedFd, name: &Name) -> io::Result<()> {
     Ok(rustix::fs::mkdirat(parent, name.as_path(), Mode::from_raw_mode(0o755))?)
 }
 
+/// Hides a name of the lower layers. As in containerd, fails if this layer has the name too.
 fn whiteout(parent: &OwnedFd, name: &Name) -> io::Result<()> {
-    remove(parent, name)?;
     node(parent, name, FileType::CharacterDevice, 0)
 }
 

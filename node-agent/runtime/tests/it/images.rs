@@ -586,3 +586,18 @@ fn an_acl_is_unpacked_and_inherited_by_an_unlisted_directory() {
     unpacked.implicit.inherit(upper.path(), &[lower.path().into()]).unwrap();
     assert_eq!(rustix::fs::getxattr(upper.path().join("shared"), name, &mut [0_u8; 64][..]), Ok(acl.len()));
 }
+
+#[test]
+fn a_later_entry_updates_a_directory_but_cannot_hide_it() {
+    if !is_root() {
+        return;
+    }
+    use tar::EntryType::{Directory, Regular, XHeader};
+    let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let records = pax(&["mtime=777"]);
+    let layer = tar_of(&[("a/", Directory, ""), ("x", XHeader, &records), ("a/", Directory, "")]);
+    unpack::unpack(&layer[..], first.path()).unwrap();
+    assert_eq!(first.path().join("a").metadata().unwrap().mtime(), 777);
+    let layer = tar_of(&[("a/file", Regular, ""), (".wh.a", Regular, "")]);
+    assert!(unpack::unpack(&layer[..], second.path()).is_err());
+}
