@@ -137,7 +137,7 @@ pub struct Manifest {
     /// The image configuration.
     pub config: Descriptor,
     /// The layers, base layer first.
-    #[serde(deserialize_with = "nullable")]
+    #[serde(deserialize_with = "file_system_layers")]
     pub layers: Vec<Descriptor>,
 }
 
@@ -232,6 +232,16 @@ fn in_any_case<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Defa
     api::json::from_value(serde_json::Value::Object(known.collect())).map_err(serde::de::Error::custom)
 }
 
+/// Deserializes a manifest's layers without attachments, such as signatures, which are not unpacked.
+fn file_system_layers<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<Descriptor>, D::Error> {
+    const TYPES: [&str; 2] = ["application/vnd.oci.image.layer.", "application/vnd.docker.image.rootfs."];
+    let mut all: Vec<Descriptor> = nullable(deserializer)?;
+    all.retain(|it| it.media_type.is_empty() || TYPES.iter().any(|kind| it.media_type.starts_with(kind)));
+    Ok(all)
+}
+
 /// Deserializes `null` as the default value, because Docker writes `null` for an empty list.
 pub(crate) fn nullable<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
@@ -273,5 +283,18 @@ mod tests {
             let index: Index = serde_json::from_value(json!({"manifests": manifests})).unwrap();
             assert_eq!(index.candidates(machine).first().map(|it| it.digest.as_str()), expected, "{listed}");
         }
+    }
+
+    #[test]
+    fn an_attachment_is_not_a_layer() {
+        let types =
+            [LAYER_GZIP, "application/vnd.in-toto+json", "application/vnd.docker.image.rootfs.diff.tar.gzip"];
+        let layers = types.map(|kind| json!({"mediaType": kind, "digest": kind}));
+        let manifest: Manifest =
+            serde_json::from_value(json!({"config": {"digest": ""}, "layers": layers})).unwrap();
+        assert_eq!(
+            manifest.layers.iter().map(|it| it.digest.as_str()).collect::<Vec<_>>(),
+            [types[0], types[2]]
+        );
     }
 }
