@@ -10,7 +10,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use parking_lot::Mutex;
 use proto::cri::AuthConfig;
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, LOCATION, RANGE, WWW_AUTHENTICATE};
+use reqwest::header::{
+    ACCEPT, AUTHORIZATION, CONTENT_RANGE, CONTENT_TYPE, LOCATION, RANGE, WWW_AUTHENTICATE,
+};
 use reqwest::{Client, Method, NoProxy, Proxy, Request, RequestBuilder, Response, StatusCode, Url};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -91,7 +93,13 @@ impl Repository {
 
     /// Fetches a manifest or an index by tag or digest.
     pub async fn manifest(&self, reference: &str) -> Result<Vec<u8>> {
-        self.document("manifests", reference).await
+        match self.document("manifests", reference).await {
+            // Some old registries serve a manifest by its digest only as a blob.
+            Err(error @ Error::ImageNotFound(_)) if is_digest(reference) => {
+                self.blob(reference).await.or(Err(error))
+            }
+            outcome => outcome,
+        }
     }
 
     /// Asks for the digest of a manifest or an index without fetching it. Returns `None` if the registry does
@@ -143,7 +151,7 @@ impl Repository {
                         return Err(unavailable(error));
                     }
                     (response, start) = (get(offset).await?, offset);
-                    repeated = if response.status() == StatusCode::PARTIAL_CONTENT { 0 } else { offset };
+                    repeated = if starts_at(&response, offset) { 0 } else { offset };
                     continue;
                 }
             };
@@ -200,7 +208,9 @@ impl Repository {
             if is_own { (url, &credentials[..]) } else { (response.url().clone(), &credentials[..0]) };
         let challenge = {
             let headers = response.headers().get_all(WWW_AUTHENTICATE);
-            let offered = headers.iter().filter_map(|value| Challenge::parse(value.to_str().ok()?));
+            let offered = headers
+                .iter()
+                .filter_map(|value| Challenge::parse(&String::from_utf8_lossy(value.as_bytes())));
             offered.min_by_key(|challenge| *challenge == Challenge::Basic)
         };
         let Some(challenge) = challenge.filter(|_| is_challenged) else {
@@ -237,7 +247,8 @@ impl Repository {
             let again = request.try_clone().filter(|it| it.body().is_none());
             let response = Box::pin(self.execute(request)).await.map_err(unavailable)?;
             let location = response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
-            let next = location.and_then(|value| response.url().join(value.to_str().ok()?).ok());
+            let next =
+                location.and_then(|value| response.url().join(str::from_utf8(value.as_bytes()).ok()?).ok());
             let (Some(again), Some(next)) = (again, next) else { return Ok(response) };
             request = again;
             if !is_same_server(request.url(), &next) {
@@ -382,6 +393,13 @@ impl Challenge {
 fn is_same_server(from: &Url, to: &Url) -> bool {
     from.origin() == to.origin()
         || (to.scheme() == "https" && (from.host(), from.port()) == (to.host(), to.port()))
+}
+
+/// Whether a server honored a range request. Some do so with the status 200.
+fn starts_at(response: &Response, offset: u64) -> bool {
+    let range = response.headers().get(CONTENT_RANGE);
+    response.status() == StatusCode::PARTIAL_CONTENT
+        || range.is_some_and(|range| range.as_bytes().starts_with(format!("bytes {offset}-").as_bytes()))
 }
 
 async fn in_time<T>(exchange: impl Future<Output = Result<T>>) -> Result<T> {
@@ -676,5 +694,40 @@ mod tests {
         assert_eq!(Challenge::parse(text), Some(expected));
         assert_eq!(Challenge::parse("BASIC realm=\"x\""), Some(Challenge::Basic));
         assert_eq!(["Negotiate", "Bearer realm=\"open", ""].map(Challenge::parse), [None, None, None]);
+    }
+
+    #[tokio::test]
+    async fn irregular_registries_work_as_with_containerd() {
+        let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let digest = digest_of(br#"{"token":"public"}"#);
+        for (reference, refusal, accepted) in [
+            (digest.as_str(), "404 X", "/blobs/"),
+            ("1", "401 X\r\nWWW-Authenticate: Basic realm=\"Dépôt\"", "Basic secret"),
+            ("1", "302 X\r\nLocation: /é", "/%C3%A9"),
+        ] {
+            let handler =
+                |request: &str| String::from(if request.contains(accepted) { "200 X" } else { refusal });
+            let repository = repository(&registry, false);
+            tokio::select! {
+                () = serve(&registry, handler) => {}
+                manifest = repository.manifest(reference) => assert!(manifest.is_ok(), "{refusal}"),
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_range_is_recognized_by_its_status_or_its_header() {
+        let registry = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for (head, expected) in
+            [("206 X", true), ("200 X\r\nContent-Range: bytes 7-9/10", true), ("200 X", false)]
+        {
+            let repository = repository(&registry, false);
+            tokio::select! {
+                () = serve(&registry, |_| head.into()) => {}
+                response = repository.request(Method::GET, "blobs", "a", 7) => {
+                    assert_eq!(starts_at(&response.unwrap(), 7), expected, "{head}");
+                }
+            }
+        }
     }
 }
