@@ -1,6 +1,7 @@
 //! Image pulls.
 //!
-//! A pull tries the mirrors first, and then the registry itself.
+//! A pull tries the mirrors first, and then the registry itself. If a mirror has the manifest but lacks a blob,
+//! only that blob comes from a later endpoint.
 //!
 //! Each layer is downloaded once and shared by concurrent and later pulls. Pulls wait for each other only for
 //! the same blob from the same registry, so a slow or unresponsive registry does not delay other pulls.
@@ -46,6 +47,8 @@ pub struct Puller {
 struct Attempt<'a> {
     puller: &'a Puller,
     repository: Repository,
+    /// The endpoints after this one.
+    later: &'a [Endpoint],
     name: &'a Reference,
     progress: &'a Mutex<Progress>,
 }
@@ -78,10 +81,10 @@ impl Puller {
         let file = self.registries.clone();
         let endpoints = blocking(move || file.read()).await?.endpoints(name, auth);
         let mut failures = Vec::new();
-        for endpoint in endpoints {
+        for (position, endpoint) in endpoints.iter().enumerate() {
             *progress.lock() = Progress::default();
             let origin = endpoint.url.origin().ascii_serialization();
-            match Box::pin(self.pull_from(endpoint, name, progress)).await {
+            match Box::pin(self.pull_from(endpoint, &endpoints[position + 1..], name, progress)).await {
                 Ok(image) => return Ok(image),
                 Err(error) => {
                     tracing::info!(image = %name, endpoint = origin, error = error.chain(), "pull failed");
@@ -94,13 +97,18 @@ impl Puller {
 
     async fn pull_from(
         &self,
-        endpoint: Endpoint,
+        endpoint: &Endpoint,
+        later: &[Endpoint],
         name: &Reference,
         progress: &Mutex<Progress>,
     ) -> Result<Image> {
-        let proxies = self.proxies.clone();
-        let repository = blocking(move || Repository::new(endpoint, &proxies)).await?;
-        Attempt { puller: self, repository, name, progress }.run().await
+        let repository = self.repository(endpoint).await?;
+        Attempt { puller: self, repository, later, name, progress }.run().await
+    }
+
+    async fn repository(&self, endpoint: &Endpoint) -> Result<Repository> {
+        let (endpoint, proxies) = (endpoint.clone(), self.proxies.clone());
+        blocking(move || Repository::new(endpoint, &proxies)).await
     }
 
     /// Acquires the download lock for a blob, waiting for any other pull that is fetching it.
@@ -133,7 +141,12 @@ impl Attempt<'_> {
         let is_known = known.is_some();
         let config_bytes = match known {
             Some(bytes) => bytes,
-            None => self.repository.blob(&manifest.config.digest).await?,
+            None => match self.repository.blob(&manifest.config.digest).await {
+                Ok(bytes) => bytes,
+                Err(error) => {
+                    self.fallback(&manifest.config, error).await?.blob(&manifest.config.digest).await?
+                }
+            },
         };
         check_layer_count(&manifest, &config_bytes)?;
         let config: ImageConfig =
@@ -163,6 +176,19 @@ impl Attempt<'_> {
         let Some(digest) = self.repository.resolve(self.reference()).await? else { return Ok(None) };
         let name = self.name.clone();
         blocking(move || store.add_name(name, &digest)).await
+    }
+
+    /// Returns the first later endpoint that has a blob, if `error` means that this one does not serve it.
+    async fn fallback(&self, blob: &Descriptor, error: Error) -> Result<Repository> {
+        if matches!(error, Error::ImageNotFound(_) | Error::Unauthorized(_)) {
+            for endpoint in self.later {
+                let Ok(repository) = self.puller.repository(endpoint).await else { continue };
+                if repository.has(&blob.digest).await {
+                    return Ok(repository);
+                }
+            }
+        }
+        Err(error)
     }
 
     /// Returns the digest or tag to request.
@@ -221,8 +247,13 @@ impl Attempt<'_> {
         }
         tracing::info!(image = %self.name, layer = position + 1, bytes = blob.size, "pulling");
         let path = work.path().join("blob");
-        self.repository.download(blob, &path, count).await?;
-        let origin = self.repository.used_credentials().then_some(origin);
+        let mut is_private = false;
+        if let Err(error) = self.repository.download(blob, &path, count).await {
+            let other = self.fallback(blob, error).await?;
+            Box::pin(other.download(blob, &path, count)).await?;
+            is_private = other.used_credentials();
+        }
+        let origin = (is_private || self.repository.used_credentials()).then_some(origin);
         let turn = self.puller.unpacks.clone().acquire_owned().await;
         blocking(move || {
             // Move the guards into the unpacking task, which keeps running if the pull is canceled.

@@ -276,3 +276,35 @@ async fn an_interrupted_download_resumes_only_while_it_makes_progress() {
         assert_eq!(pulled.is_ok(), is_pulled, "{pulled:?}");
     }
 }
+
+/// Serves the manifest or the blobs of an image, depending on `kind`, and 404 otherwise.
+async fn serve_only(listener: TcpListener, kind: &str) {
+    let (manifest, blobs) = image(&[1024]);
+    loop {
+        let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+        let mut request = String::new();
+        while !request.ends_with("\r\n\r\n") && stream.read_line(&mut request).await.unwrap() > 0 {}
+        let blob = blobs.iter().find(|(digest, _)| request.contains(digest.as_str()));
+        let body = blob.map_or(manifest.as_bytes(), |(_, blob)| blob.as_slice());
+        let status = if request.contains(kind) { 200 } else { 404 };
+        let head =
+            format!("HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", body.len());
+        stream.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_blob_that_a_mirror_lacks_comes_from_the_next_endpoint() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut endpoints = Vec::new();
+    for kind in ["/manifests/", "/blobs/"] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        endpoints.push(format!("http://{}", listener.local_addr().unwrap()));
+        tokio::spawn(serve_only(listener, kind));
+    }
+    let file = directory.path().join("registries.yaml");
+    std::fs::write(&file, json!({"mirrors": {"*": {"endpoint": endpoints}}}).to_string()).unwrap();
+    let store = Arc::new(Store::open(directory.path().join("store")).unwrap());
+    let name = Reference::parse("127.0.0.1:1/app").unwrap();
+    Puller::new(store, vec![file], Default::default()).pull(&name, None, &Mutex::default()).await.unwrap();
+}
