@@ -59,6 +59,7 @@
 //! enforced are rejected.
 
 mod cdi;
+mod cdi_file;
 pub mod confine;
 pub mod error;
 pub mod image;

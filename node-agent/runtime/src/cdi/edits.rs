@@ -24,7 +24,7 @@ pub struct Edits {
     mounts: Vec<Mount>,
     #[serde(deserialize_with = "nullable")]
     hooks: Vec<Hook>,
-    #[serde(alias = "additionalGIDs", deserialize_with = "nullable")]
+    #[serde(deserialize_with = "nullable")]
     additional_gids: Vec<u32>,
     intel_rdt: Option<LinuxIntelRdt>,
     #[serde(deserialize_with = "nullable")]

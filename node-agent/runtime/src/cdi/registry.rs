@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 
 use super::edits::Edits;
+use crate::cdi_file;
 use crate::error::{Error, Result};
 use crate::image::config::nullable;
 use crate::limits::CDI_SPEC_BYTES_MAX;
@@ -106,12 +107,7 @@ fn read(path: &Path) -> io::Result<Spec> {
     if !metadata.is_file() || metadata.len() > CDI_SPEC_BYTES_MAX {
         return Err(io::Error::other(format!("not a regular file of at most {CDI_SPEC_BYTES_MAX} bytes")));
     }
-    let bytes = fs::read(path)?;
-    if path.extension().is_some_and(|end| end == "json") {
-        return api::json::from_slice(&bytes).map_err(io::Error::other);
-    }
-    let options = serde_saphyr::options! { legacy_octal_numbers: true };
-    api::yaml::from_slice_with_options(&bytes, options).map_err(io::Error::other)
+    cdi_file::parse(path)
 }
 
 #[cfg(test)]
@@ -179,6 +175,18 @@ mod tests {
         for file in ["etc/a.json", "etc/a.yaml"] {
             let refused = variables(&[(file, text.as_str())], &["a.com/gpu=0"]).unwrap_err();
             assert!(refused.contains("is reserved"), "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_spec_file_may_have_either_format_and_keys_in_any_case() {
+        let text = YAML.replace("containerEdits", "containeredits").replace("'0'", "0");
+        let text = text.replace("env: [ALL=1]", "Env: [ALL=1], additionalGIDs: [5]");
+        for file in ["etc/a.json", "etc/a.yaml"] {
+            assert_eq!(
+                variables(&[(file, text.as_str())], &["a.com/gpu=0"]).unwrap(),
+                r#"["ALL=1","ZERO=etc"]"#
+            );
         }
     }
 }
