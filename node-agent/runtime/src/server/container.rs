@@ -181,7 +181,7 @@ impl Runtime {
         files::create_private_dir(&directory)?;
         let security =
             config.linux.as_ref().and_then(|linux| linux.security_context.clone()).unwrap_or_default();
-        let user =
+        let mut user =
             Accounts::read(&self.images.layer_paths(image)).resolve(&security, &image.defaults.user)?;
         let cgroup = format!("{}/{id}", sandbox.record.lock().cgroup);
         let mut namespaces = security.namespace_options.clone().unwrap_or_default();
@@ -212,6 +212,10 @@ impl Runtime {
         let (mut document, working_directory) = (request.specification()?, request.working_directory());
         let handler = sandbox.record.lock().handler.clone();
         cdi::inject(&mut document, &config, &handler, &self.options.cdi_spec_dirs)?;
+        // A CDI device can add groups.
+        let groups = document.process().as_ref().and_then(|process| process.user().additional_gids().clone());
+        user.groups = groups.unwrap_or_default();
+        document.annotations_mut().get_or_insert_default().extend(identity(sandbox, &config, image));
         file_label.map_or(Ok(()), |label| relabel_mounts(&config, sandbox, label))?;
         files::write_json(&directory.join("config.json"), &document)?;
         let log_directory = &sandbox.config.log_directory;
@@ -426,6 +430,23 @@ impl Runtime {
             .await
             .map_err(|_| Error::Timeout(format!("command {command:?} timed out after {seconds}s")))?
     }
+}
+
+/// Returns the OCI annotations by which hooks and monitoring tools identify a container.
+fn identity(sandbox: &Sandbox, config: &ContainerConfig, image: &Image) -> [(String, String); 7] {
+    let pod = sandbox.config.metadata.clone().unwrap_or_default();
+    let specified = config.image.as_ref().map(|it| &it.user_specified_image).filter(|name| !name.is_empty());
+    let image_name = specified.or(image.tags.first()).or(image.digests.first()).unwrap_or(&image.id);
+    [
+        ("container-type", "container".to_owned()),
+        ("container-name", config.metadata.clone().unwrap_or_default().name),
+        ("image-name", image_name.clone()),
+        ("sandbox-id", sandbox.id.clone()),
+        ("sandbox-name", pod.name),
+        ("sandbox-namespace", pod.namespace),
+        ("sandbox-uid", pod.uid),
+    ]
+    .map(|(key, value)| (format!("io.kubernetes.cri.{key}"), value))
 }
 
 /// Relabels the pod's shared files, and the volumes that request relabeling, for a container with this label.

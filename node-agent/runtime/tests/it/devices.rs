@@ -31,6 +31,9 @@ fn a_container_gets_the_cdi_device_that_it_names() {
         let script = "echo $LOG; id -G; cat /opt/lib; true > /dev/log0";
         assert_eq!(node.exec(&with, &["sh", "-c", script]).await, ("0\n0 44\ndriver\n".into(), 0));
         assert!(std::fs::read_to_string(node.path("hook")).unwrap().contains(&with), "hooks get the state");
+        let state = std::fs::read_to_string(node.path("hook")).unwrap();
+        assert!(state.contains("io.kubernetes.cri.sandbox-id") && state.contains(pod), "{state}");
+        assert_eq!(node.status(&with).await.user.unwrap().linux.unwrap().supplemental_groups, [0, 44]);
 
         let without = node.run_container(pod, shell("without", "sleep 1000")).await;
         let (output_text, _) =
