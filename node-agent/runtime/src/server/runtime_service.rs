@@ -381,7 +381,9 @@ impl RuntimeService for Service {
         }
         // The file exists only if the kernel supports user namespaces.
         let user_namespaces = std::path::Path::new("/proc/self/ns/user").exists();
-        let features = RuntimeHandlerFeatures { recursive_read_only_mounts: true, user_namespaces };
+        let recursive_read_only_mounts =
+            has_mount_setattr(&rustix::system::uname().release().to_string_lossy());
+        let features = RuntimeHandlerFeatures { recursive_read_only_mounts, user_namespaces };
         ok(StatusResponse {
             status: Some(RuntimeStatus { conditions: vec![ready, network] }),
             info,
@@ -435,4 +437,21 @@ impl RuntimeService for Service {
 /// Runs `work` to completion even if the request is canceled.
 async fn finish<T: Send + 'static>(work: impl Future<Output = Result<T>> + Send + 'static) -> Result<T> {
     tasks::run_to_completion("CRI request", work).await.map_err(|_| Error::State("a task panicked".into()))?
+}
+
+/// Whether a kernel release is at least 5.12, which can make a tree of mounts read-only.
+fn has_mount_setattr(release: &str) -> bool {
+    let numbers = release.split(|letter: char| !letter.is_ascii_digit()).map(|it| it.parse().unwrap_or(0));
+    numbers.ge([5_u32, 12])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recursive_read_only_mounts_need_linux_5_12() {
+        let releases = ["5.10.0-33-amd64", "5.9", "5.12-rc1", "6.1.0"];
+        assert_eq!(releases.map(has_mount_setattr), [false, false, true, true]);
+    }
 }
