@@ -315,6 +315,10 @@ impl RuntimeService for Service {
         request: Request<PodSandboxStatsRequest>,
     ) -> Reply<PodSandboxStatsResponse> {
         let sandbox = self.runtime.sandbox(&request.into_inner().pod_sandbox_id)?;
+        // The pod's cgroup may belong to a newer sandbox by now.
+        if !sandbox.is_ready() {
+            return Err(Status::unavailable(format!("sandbox {} is not ready", sandbox.id)));
+        }
         ok(PodSandboxStatsResponse { stats: Some(self.runtime.sandbox_stats(&sandbox).await?) })
     }
 

@@ -391,3 +391,13 @@ fn lists_omit_large_metadata_but_identify_the_pod() {
         node.remove_pod(&pod).await;
     });
 }
+
+#[test]
+fn a_stopped_sandbox_has_no_stats() {
+    in_a_pod("stopped", async |node, pod| {
+        node.runtime.stop_pod_sandbox(StopPodSandboxRequest { pod_sandbox_id: pod.into() }).await.unwrap();
+        let stats =
+            node.runtime.pod_sandbox_stats(PodSandboxStatsRequest { pod_sandbox_id: pod.into() }).await;
+        assert_eq!(stats.unwrap_err().code(), tonic::Code::Unavailable);
+    });
+}
