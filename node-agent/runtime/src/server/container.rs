@@ -11,7 +11,7 @@ use tokio::sync::{OnceCell, watch};
 use super::record::{self, ContainerRecord};
 use super::sandbox::Sandbox;
 use super::stats::{CpuRate, Walk};
-use super::{Runtime, blocking, new_id, now_ns};
+use super::{Runtime, blocking, by_id, new_id, now_ns};
 use crate::cdi;
 use crate::error::{Error, Result};
 use crate::image::Image;
@@ -312,7 +312,7 @@ impl Runtime {
     /// Sends the stop signal, then kills the container after `timeout` seconds. Succeeds if the container
     /// does not exist.
     pub async fn stop_container(&self, id: &str, timeout: i64) -> Result<()> {
-        let Ok(container) = self.container(id) else { return Ok(()) };
+        let Some(container) = by_id(&self.containers.lock(), id)? else { return Ok(()) };
         if matches!(container.phase(), None | Some(Phase::Exited)) {
             return Ok(());
         }
@@ -340,7 +340,7 @@ impl Runtime {
 
     /// Removes a container, killing it if needed. Succeeds if the container does not exist.
     pub async fn remove_container(self: &Arc<Self>, id: &str) -> Result<()> {
-        let Ok(container) = self.container(id) else { return Ok(()) };
+        let Some(container) = by_id(&self.containers.lock(), id)? else { return Ok(()) };
         self.stop_container(&container.id, 0).await?;
         if let Ok(sandbox) = self.sandbox(&container.sandbox)
             && sandbox.is_ready()

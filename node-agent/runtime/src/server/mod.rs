@@ -207,11 +207,12 @@ impl Runtime {
     }
 
     fn sandbox(&self, id: &str) -> Result<Arc<Sandbox>> {
-        by_id(&self.sandboxes.lock(), id).ok_or_else(|| Error::NotFound { kind: "sandbox", id: id.into() })
+        by_id(&self.sandboxes.lock(), id)?.ok_or_else(|| Error::NotFound { kind: "sandbox", id: id.into() })
     }
 
     fn container(&self, id: &str) -> Result<Arc<Container>> {
-        by_id(&self.containers.lock(), id).ok_or_else(|| Error::NotFound { kind: "container", id: id.into() })
+        by_id(&self.containers.lock(), id)?
+            .ok_or_else(|| Error::NotFound { kind: "container", id: id.into() })
     }
 
     fn containers_of(&self, sandbox: &str) -> Vec<Arc<Container>> {
@@ -280,18 +281,32 @@ impl Drop for NameGuard {
 }
 
 /// Looks up an entry by ID or by unique ID prefix, as crictl expects.
-fn by_id<T: Clone>(all: &BTreeMap<String, T>, id: &str) -> Option<T> {
+fn by_id<T: Clone>(all: &BTreeMap<String, T>, id: &str) -> Result<Option<T>> {
     if let Some(found) = all.get(id) {
-        return Some(found.clone());
+        return Ok(Some(found.clone()));
     }
     if id.is_empty() {
-        return None;
+        return Ok(None);
     }
     let mut matches = all.range(id.to_string()..).take_while(|(key, _)| key.starts_with(id));
-    matches.next().filter(|_| matches.next().is_none()).map(|(_, found)| found.clone())
+    match (matches.next(), matches.next()) {
+        (first, None) => Ok(first.map(|(_, found)| found.clone())),
+        (_, Some(_)) => Err(Error::Invalid(format!("several IDs start with {id:?}"))),
+    }
 }
 
 /// Generates an ID of 64 hexadecimal digits, like other runtimes.
 fn new_id() -> String {
     format!("{}{}", uuid::Uuid::new_v4().simple(), uuid::Uuid::new_v4().simple())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ambiguous_prefix_is_an_error_rather_than_a_missing_entry() {
+        let all = BTreeMap::from([("ab1".to_owned(), 1), ("ab2".to_owned(), 2)]);
+        assert_eq!(["ab1", "c", "ab"].map(|id| by_id(&all, id).ok()), [Some(Some(1)), Some(None), None]);
+    }
 }

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::record::{self, SandboxRecord};
 use super::stats::CpuRate;
-use super::{Runtime, blocking, new_id, now_ns};
+use super::{Runtime, blocking, by_id, new_id, now_ns};
 use crate::error::{Error, Result};
 use crate::limits::{CLEANUP_RETRIES_MAX, CLEANUP_RETRY, KILL_TIMEOUT, SHIM_START_TIMEOUT};
 use crate::lsm::selinux;
@@ -391,7 +391,7 @@ impl Runtime {
     /// Stops a sandbox: kills its containers, and removes its network and shim. Its records remain until it
     /// is removed.
     pub async fn stop_sandbox(self: &Arc<Self>, id: &str) -> Result<()> {
-        let Ok(sandbox) = self.sandbox(id) else { return Ok(()) };
+        let Some(sandbox) = by_id(&self.sandboxes.lock(), id)? else { return Ok(()) };
         let _changing = sandbox.changing.lock().await;
         if sandbox.record.lock().stopped {
             return Ok(());
@@ -503,7 +503,7 @@ impl Runtime {
 
     /// Removes a sandbox and its containers. Succeeds if it does not exist.
     pub async fn remove_sandbox(self: &Arc<Self>, id: &str) -> Result<()> {
-        let Ok(sandbox) = self.sandbox(id) else { return Ok(()) };
+        let Some(sandbox) = by_id(&self.sandboxes.lock(), id)? else { return Ok(()) };
         self.stop_sandbox(&sandbox.id).await?;
         for container in self.containers_of(&sandbox.id) {
             self.remove_container(&container.id).await?;
