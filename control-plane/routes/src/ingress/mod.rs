@@ -229,7 +229,7 @@ fn tls_hosts(sites: &[Site]) -> BTreeSet<String> {
     let has_tls =
         |site: &Site| site.ingress.spec.iter().flat_map(|spec| &spec.tls).any(|tls| !tls.is_empty());
     let mut wildcards = HashSet::new();
-    for site in sites.iter().filter(|site| has_tls(site)) {
+    for site in sites.iter().filter(|site| has_tls(site) && site.settings.canary.is_none()) {
         let rules = site.ingress.spec.iter().flat_map(|spec| spec.rules.iter().flatten());
         let parents = rules.filter_map(|rule| rule.host.as_deref()?.strip_prefix("*."));
         wildcards.extend(parents.map(|parent| (site.owner.key.0.as_str(), parent)));

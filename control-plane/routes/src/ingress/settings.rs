@@ -198,9 +198,13 @@ fn affinity(of: &mut Annotations<'_>) -> Option<Affinity> {
     })
 }
 
+/// Treats an invalid value as true, so that an intended canary does not receive all requests.
+pub(super) fn is_canary(of: &mut Annotations<'_>) -> bool {
+    of.peek("canary").is_some() && of.flag("canary") != Some(false)
+}
+
 fn canary(of: &mut Annotations<'_>, budget: &mut Budget<'_>) -> Option<Canary> {
-    // Treat an invalid value as true, so that an intended canary does not receive all requests.
-    if of.peek("canary").is_none() || of.flag("canary") == Some(false) {
+    if !is_canary(of) {
         return None;
     }
     let pattern = of.read("canary-by-header-pattern", |text| budget.compile(text).ok()).map(Text::Pattern);

@@ -261,7 +261,8 @@ impl Site {
             if hosts.is_empty() {
                 hosts = served.iter().filter(|host| !host.is_empty()).cloned().collect();
             }
-            let Some(secret) = tls.secret_name.clone().filter(|name| !name.is_empty()) else { continue };
+            let is_used = |name: &String| !name.is_empty() && self.settings.canary.is_none();
+            let Some(secret) = tls.secret_name.clone().filter(is_used) else { continue };
             let secret = (self.owner.key.0.clone(), secret);
             let current = Identity::read(lookup, secret.clone()).map_err(|why| self.fault(NOT_SERVED, why));
             let Some(identity) = current.ok().or_else(|| Identity::read_earlier(lookup, secret)) else {
@@ -283,6 +284,9 @@ impl Site {
 /// Ingresses as regular expressions.
 pub(super) fn regex_hosts(ingress: &Ingress) -> Vec<Key> {
     let mut annotations = Annotations::new(ingress.metadata.annotations.as_ref());
+    if settings::is_canary(&mut annotations) {
+        return Vec::new();
+    }
     let target = annotations.peek("rewrite-target");
     let is_pattern = annotations.flag("use-regex").unwrap_or_default();
     let has_pattern = |rule: &&IngressRule| {

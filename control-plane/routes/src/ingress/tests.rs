@@ -742,3 +742,12 @@ fn a_session_also_applies_to_other_ingresses_of_its_service() {
     let follows = |url| rule(&plan, 80, url).unwrap().affinity().is_some();
     assert_eq!(["a.io/", "a.io/socket", "a.io/shop"].map(follows), [true, true, false]);
 }
+
+#[test]
+fn a_canary_gives_its_host_no_certificate_and_no_regular_expressions() {
+    let mut main = with_spec("main", rules(&[("/v1.0", "ImplementationSpecific", "a", 80)]), &[]);
+    Arc::make_mut(&mut main).spec.as_mut().unwrap().tls = None;
+    let plan = plan(&[main, site("new", "a.io/v1.0", "b", &[("canary", "true"), ("use-regex", "true")])]);
+    assert!(rule(&plan, 80, "a.io/v1.0").unwrap().path.literal().is_some());
+    assert_eq!(certificate(&plan, "a.io"), None);
+}
