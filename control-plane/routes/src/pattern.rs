@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use regex_automata::{meta::Regex, util::syntax};
+use regex_automata::{PatternID, meta::Regex, util::syntax};
 
 use crate::limits;
 
@@ -59,6 +59,12 @@ impl Pattern {
         let groups =
             found.iter().map(|span| span.and_then(|span| text.get(span.range())).unwrap_or_default());
         found.is_match().then(|| groups.collect())
+    }
+
+    /// Returns the number of a named capture group.
+    pub(crate) fn group_number(&self, name: &str) -> Option<usize> {
+        let Matcher::Regex(regex) = &*self.0 else { return None };
+        regex.group_info().to_index(PatternID::ZERO, name)
     }
 }
 

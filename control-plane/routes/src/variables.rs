@@ -4,7 +4,7 @@ use std::{borrow::Cow, net::IpAddr};
 
 use http::{HeaderMap, Method, Uri, header, uri::PathAndQuery};
 
-use crate::{Owner, limits};
+use crate::{Owner, limits, table::Path};
 
 /// The request data that variables expand to.
 #[derive(Clone, Copy)]
@@ -33,24 +33,24 @@ impl<'a> Variables<'a> {
     /// Expands `$name` and `${name}`, taking `$1` to `$9` from `groups`. Returns `None` if a variable is
     /// unknown or the result exceeds [`limits::URL_BYTES_MAX`].
     pub fn expand(&self, template: &str, groups: &[&str]) -> Option<String> {
-        let (mut text, mut rest) = (String::new(), template);
-        while let Some((before, after)) = rest.split_once('$') {
-            let (name, after) = split_name(after)?;
-            let value = match name.parse::<usize>() {
-                Ok(group) => groups.get(group).copied().unwrap_or_default().into(),
-                Err(_) => self.value(name)?,
-            };
-            text.push_str(before);
-            // Headers may contain characters that are invalid in a URL, such as spaces.
-            text.push_str(&api::percent::encode_except(&value, |byte| {
-                byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte)
-            }));
-            if text.len() > limits::URL_BYTES_MAX {
-                return None;
-            }
-            rest = after;
-        }
-        Some(text + rest)
+        substitute(template, |name| match name.parse::<usize>() {
+            Ok(number) => Some(groups.get(number).copied().unwrap_or_default().into()),
+            Err(_) => self.value(name),
+        })
+    }
+
+    /// Expands a `rewrite-target` with the numbered and named groups of `path`. A group that only another path
+    /// of the Ingress has is empty.
+    pub fn expand_target(&self, template: &str, path: &Path) -> Option<String> {
+        let groups = path.groups(self.uri.path());
+        let number = |name: &str| match path {
+            Path::Pattern { regex, .. } => name.parse().ok().or_else(|| regex.group_number(name)),
+            Path::Exact(_) | Path::Prefix(_) | Path::Start(_) => None,
+        };
+        substitute(template, |name| {
+            let group = number(name).and_then(|number| groups.get(number).copied());
+            Some(group.map(Cow::Borrowed).or_else(|| self.value(name)).unwrap_or_default())
+        })
     }
 
     fn value(&self, name: &str) -> Option<Cow<'a, str>> {
@@ -84,8 +84,31 @@ impl<'a> Variables<'a> {
     }
 }
 
+/// Replaces each variable with its value.
+fn substitute<'v>(template: &str, value: impl Fn(&str) -> Option<Cow<'v, str>>) -> Option<String> {
+    let (mut text, mut rest) = (String::new(), template);
+    while let Some((before, after)) = rest.split_once('$') {
+        let (name, after) = split_name(after)?;
+        text.push_str(before);
+        // Headers may contain characters that are invalid in a URL, such as spaces.
+        text.push_str(&api::percent::encode_except(&value(name)?, |byte| {
+            byte.is_ascii_graphic() && !b"\"#<>`".contains(&byte)
+        }));
+        if text.len() > limits::URL_BYTES_MAX {
+            return None;
+        }
+        rest = after;
+    }
+    Some(text + rest)
+}
+
 /// Whether a template uses only known variables, and not too many of them.
 pub fn are_known(template: &str) -> bool {
+    are_known_with(template, &[])
+}
+
+/// Like [`are_known`], but also accepts the names of capture groups in the regexes `paths`.
+pub(crate) fn are_known_with(template: &str, paths: &[&str]) -> bool {
     let empty = Variables {
         scheme: "",
         host: "",
@@ -97,7 +120,14 @@ pub fn are_known(template: &str) -> bool {
         owner: &Owner::default(),
         ingress_path: None,
     };
-    template.matches('$').count() <= limits::URL_VARIABLES_MAX && empty.expand(template, &[]).is_some()
+    let is_group = |name: &str| {
+        let openings = [format!("(?<{name}>"), format!("(?P<{name}>")];
+        name.parse::<usize>().is_ok()
+            || paths.iter().any(|path| openings.iter().any(|one| path.contains(one.as_str())))
+    };
+    template.matches('$').count() <= limits::URL_VARIABLES_MAX
+        && substitute(template, |name| empty.value(name).or_else(|| is_group(name).then(Cow::default)))
+            .is_some()
 }
 
 /// Splits the text after a `$` into the variable name and the remainder.

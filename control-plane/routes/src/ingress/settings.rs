@@ -60,10 +60,16 @@ impl Settings {
     }
 }
 
-pub(super) fn read(of: &mut Annotations<'_>, access: Access, budget: &mut Budget<'_>) -> Settings {
+/// Reads the settings of an Ingress with these `paths`.
+pub(super) fn read(
+    of: &mut Annotations<'_>,
+    paths: &[&str],
+    access: Access,
+    budget: &mut Budget<'_>,
+) -> Settings {
     // As in nginx, a rewrite with capture groups implies regex paths.
     let has_groups = of.peek("rewrite-target").is_some_and(|to| to.contains('$'));
-    let behavior = Behavior { access, ..behavior(of) };
+    let behavior = Behavior { access, ..behavior(of, paths) };
     let protocol = of.read("backend-protocol", |name| match name.to_ascii_uppercase().as_str() {
         "HTTP" => Some((false, false)),
         "HTTPS" => Some((false, true)),
@@ -91,7 +97,7 @@ pub(super) fn read(of: &mut Annotations<'_>, access: Access, budget: &mut Budget
     }
 }
 
-fn behavior(of: &mut Annotations<'_>) -> Behavior {
+fn behavior(of: &mut Annotations<'_>, paths: &[&str]) -> Behavior {
     let (usual, read_timeout) = (Timeouts::default(), of.read("proxy-read-timeout", seconds));
     let rewrites = of.peek("rewrite-target").is_some();
     let mut template = |name: &str, header: &'static str| {
@@ -101,7 +107,7 @@ fn behavior(of: &mut Annotations<'_>) -> Behavior {
         template("upstream-vhost", "host"),
         rewrites.then(|| template("x-forwarded-prefix", "x-forwarded-prefix")).flatten(),
     ];
-    let (rewrite, moved) = of.read("rewrite-target", rewrite_target).unwrap_or_default();
+    let (rewrite, moved) = of.read("rewrite-target", |to| rewrite_target(to, paths)).unwrap_or_default();
     Behavior {
         redirects_to_tls: of.flag("ssl-redirect").unwrap_or(true),
         always_redirects_to_tls: of.flag("force-ssl-redirect").unwrap_or_default(),
@@ -133,12 +139,14 @@ fn is_on(value: &str) -> Option<bool> {
 }
 
 /// Parses `rewrite-target` as a path rewrite or, as in nginx, as a redirect if it is a URL.
-fn rewrite_target(to: &str) -> Option<(Option<Rewrite>, Option<Redirect>)> {
-    if ["http://", "https://", "$scheme"].iter().any(|start| to.starts_with(start)) {
-        return is_url(to)
-            .then(|| (None, Some(Redirect { code: 302, to: RedirectTarget::Rewritten(to.to_owned()) })));
+fn rewrite_target(to: &str, paths: &[&str]) -> Option<(Option<Rewrite>, Option<Redirect>)> {
+    if !is_header(to) || !variables::are_known_with(to, paths) {
+        return None;
     }
-    (to.starts_with(['/', '$']) && is_url(to)).then(|| (Some(Rewrite::Template(to.to_owned())), None))
+    if ["http://", "https://", "$scheme"].iter().any(|start| to.starts_with(start)) {
+        return Some((None, Some(Redirect { code: 302, to: RedirectTarget::Rewritten(to.to_owned()) })));
+    }
+    to.starts_with(['/', '$']).then(|| (Some(Rewrite::Template(to.to_owned())), None))
 }
 
 fn redirect(of: &mut Annotations<'_>, name: &str, usual_code: u16, code_max: u16) -> Option<Redirect> {

@@ -84,7 +84,9 @@ impl Site {
             annotations.broken.push("auth-url may have $host only if all rules name an exact host".into());
         }
         let mut budget = patterns.budget(&owner.key.0);
-        let mut settings = settings::read(&mut annotations, access, &mut budget);
+        let rules = spec.rules.iter().flatten().filter_map(|rule| rule.http.as_ref());
+        let paths: Vec<&str> = rules.flat_map(|http| &http.paths).map(text_of).collect();
+        let mut settings = settings::read(&mut annotations, &paths, access, &mut budget);
         annotations.finish();
         settings.behavior.refusal = (!annotations.broken.is_empty()).then_some(UNPROTECTED);
         let (entries, certificates, faults) = Default::default();

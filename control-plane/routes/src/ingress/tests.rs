@@ -751,3 +751,11 @@ fn a_canary_gives_its_host_no_certificate_and_no_regular_expressions() {
     assert!(rule(&plan, 80, "a.io/v1.0").unwrap().path.literal().is_some());
     assert_eq!(certificate(&plan, "a.io"), None);
 }
+
+#[test]
+fn a_rewrite_target_may_name_a_group_of_its_paths() {
+    for (target, is_rewritten) in [("/$rest", true), ("/$other", false)] {
+        let plan = plan(&[site("site", "a.io/app/(?<rest>.*)", "a", &[("rewrite-target", target)])]);
+        assert_eq!(rule(&plan, 80, "a.io/app/x").unwrap().behavior.rewrite.is_some(), is_rewritten);
+    }
+}

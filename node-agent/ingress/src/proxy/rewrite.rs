@@ -31,10 +31,9 @@ pub fn location(own: &Variables<'_>, by: &Path, to: &RedirectTarget) -> Option<S
     let (scheme, host, port, path) = match to {
         RedirectTarget::Url(url) => return own.expand(url, &[]),
         RedirectTarget::Rewritten(url) => {
-            let groups = by.groups(uri.path());
             return match url.strip_suffix('?') {
-                Some(url) => own.expand(url, &groups),
-                None => own.expand(url, &groups).map(|url| with_query(&url, uri)),
+                Some(url) => own.expand_target(url, by),
+                None => own.expand_target(url, by).map(|url| with_query(&url, uri)),
             };
         }
         RedirectTarget::Parts { scheme, host, port, path } => {
@@ -57,7 +56,7 @@ fn new_path(own: &Variables<'_>, by: &Path, to: &Rewrite) -> Option<String> {
     let path = own.uri.path();
     let absolute = |path: String| if path.starts_with('/') { path } else { format!("/{path}") };
     Some(match (by, to) {
-        (_, Rewrite::Template(to)) => absolute(own.expand(to, &by.groups(path))?),
+        (_, Rewrite::Template(to)) => absolute(own.expand_target(to, by)?),
         (Path::Pattern { regex, .. }, Rewrite::Whole(to)) => {
             regex.groups(path).map_or_else(|| to.clone(), |groups| with_groups(to, &groups))
         }
@@ -128,6 +127,7 @@ mod tests {
             (pattern("^/app(/.*)"), template("$1"), "/app/a?b", Some("/a?b")),
             (pattern("^/app/?(.*)"), template("$1"), "/app", Some("/")),
             (pattern("^/(.*)"), template("/$host/$10"), "/v", Some("/x.io/v0")),
+            (pattern("^/(?<id>[0-9]+)/(?P<rest>.*)"), template("/$rest/${id}x$other"), "/7/a", Some("/a/7x")),
             (Path::exact("/a"), template("/b?c=d?"), "/a?e", Some("/b?c=d")),
             (Path::exact("/a"), template("/b$1"), "/a", Some("/b")),
             (pattern("^/app"), template("/static/$arg_f"), "/app?f=../secret", None),
