@@ -167,6 +167,8 @@ async fn logs_and_exec_reach_it(stage: &mut Stage) {
     let (code, text) = stage.fetch("/containerLogs/default/web/none", &[]).await;
     assert_eq!(code, 404, "{text}");
     assert_eq!((stage.post("/pods").await, stage.post("/none").await), (405, 404));
+    assert_eq!(stage.fetch("/exec/default/web/none?command=id&output=1", &[]).await.0, 500);
+    assert!(stage.fetch("/healthz?verbose", &[]).await.1.contains("[+]syncloop ok"));
     let upgrade = [
         ("connection", "Upgrade"),
         ("upgrade", "websocket"),

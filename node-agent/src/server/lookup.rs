@@ -96,11 +96,13 @@ async fn observe(shared: &Shared, pod: &Pod) -> Result<Observed, Fault> {
     Observed::of(&*shared.runtime, spec::uid(pod)).await.map_err(Fault::of_runtime)
 }
 
-/// Returns the ID of a container's running instance.
+/// Returns the ID of a container's running instance. As with a kubelet, only a missing pod results in 404.
 pub async fn running(shared: &Shared, pod: &Pod, container: &str) -> Result<String, Fault> {
     let observed = observe(shared, pod).await?;
     let found = observed.newest(container).filter(|c| c.state == State::Running).map(|c| c.id.clone());
-    found.ok_or_else(|| Fault::new(StatusCode::NOT_FOUND, format!("container not found ({container:?})")))
+    found.ok_or_else(|| {
+        Fault::new(StatusCode::INTERNAL_SERVER_ERROR, format!("container not found ({container:?})"))
+    })
 }
 
 /// Returns the ID of a pod's ready sandbox.
@@ -108,7 +110,9 @@ pub async fn sandbox(shared: &Shared, pod: &Pod) -> Result<String, Fault> {
     let observed = observe(shared, pod).await?;
     let found = observed.sandboxes.first().filter(|s| s.ready).map(|s| s.id.clone());
     let name = spec::full_name(pod);
-    found.ok_or_else(|| Fault::new(StatusCode::NOT_FOUND, format!("sandbox of pod {name:?} not found")))
+    found.ok_or_else(|| {
+        Fault::new(StatusCode::INTERNAL_SERVER_ERROR, format!("sandbox of pod {name:?} not found"))
+    })
 }
 
 /// Finds the log of a container's newest started instance, or of the previous instance.

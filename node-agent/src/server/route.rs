@@ -120,6 +120,9 @@ impl Routes {
             ["healthz"] | ["healthz", "syncloop"] if get => {
                 Ok(match self.shared.health_checks.iter().find_map(|check| check()) {
                     Some(fault) => text(StatusCode::INTERNAL_SERVER_ERROR, fault),
+                    None if parts.len() == 1 && Query::of(request.uri().query()).get("verbose").is_some() => {
+                        text(StatusCode::OK, "[+]ping ok\n[+]log ok\n[+]syncloop ok\nhealthz check passed\n")
+                    }
                     None => text(StatusCode::OK, "ok"),
                 })
             }
