@@ -264,6 +264,7 @@ mod tests {
             ("200 OK\r\nContent-Length: 9\r\n\r\nslow", true, "Error"),
             ("200 OK\r\nContent-Length: 9\r\n\r\ncut", false, "Error"),
             ("304 Not Modified\r\nLocation: /other\r\n\r\n", false, "Warning"),
+            ("302 Found\r\nLocation: http://a:b/\r\nContent-Length: 0\r\n\r\n", false, "Failure"),
             // The redirect is followed, and the second request gets no response.
             ("302 Found\r\nLocation: /\u{e9}\r\nContent-Length: 0\r\n\r\n", false, "Failure"),
             ("200 OK\r\n", true, "Failure"),

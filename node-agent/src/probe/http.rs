@@ -138,12 +138,28 @@ impl Get {
                 .headers()
                 .get(header::LOCATION)
                 .and_then(|value| std::str::from_utf8(value.as_bytes()).ok());
-            match location.filter(|_| is_redirect).and_then(|location| redirected(&get, location)) {
-                Some(next) => get = next,
-                None => return Ok(head),
+            let Some(location) = location.filter(|_| is_redirect) else { return Ok(head) };
+            if is_malformed(location) {
+                let why = format!("failed to parse Location header {location:?}");
+                return Err(Error::Request(get.url(), why.into()));
             }
+            let Some(next) = redirected(&get, location) else { return Ok(head) };
+            get = if self.header("referer").is_some() { next } else { next.referred_by(&get) };
         }
         Err(Error::Redirects(self.url()))
+    }
+
+    /// Sets `Referer`, unless that would reveal an HTTPS URL over HTTP.
+    fn referred_by(mut self, earlier: &Self) -> Self {
+        self.headers.retain(|(name, _)| name != "referer");
+        if earlier.scheme == "http" || self.scheme == "https" {
+            self.headers.push(("referer".into(), escape(&earlier.url())));
+        }
+        self
+    }
+
+    fn header(&self, name: &str) -> Option<&String> {
+        self.headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     }
 }
 
@@ -177,6 +193,46 @@ pub fn authority(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
+/// Whether Go's HTTP client rejects the scheme, authority or escapes of a `Location`.
+fn is_malformed(location: &str) -> bool {
+    let (url, fragment) = location.split_once('#').unwrap_or((location, ""));
+    let url = url.split('?').next().unwrap_or_default();
+    let is_scheme = |text: &str| {
+        text.starts_with(|first: char| first.is_ascii_alphabetic())
+            && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
+    };
+    let rest = match split_scheme(url) {
+        Some((scheme, _)) if !is_scheme(scheme) => return true,
+        Some((_, rest)) => rest,
+        None => url,
+    };
+    let authority = rest.strip_prefix("//").and_then(|rest| rest.split('/').next()).unwrap_or_default();
+    let host = authority.rsplit('@').next().unwrap_or_default();
+    let port = match host.strip_prefix('[') {
+        Some(address) => address.split_once(']').map(|(_, port)| port),
+        None => Some(&host[host.rfind(':').unwrap_or(host.len())..]),
+    };
+    let is_port = |port: &str| {
+        port.is_empty()
+            || port.strip_prefix(':').is_some_and(|number| number.bytes().all(|b| b.is_ascii_digit()))
+    };
+    let has_bad_escape =
+        |text: &str| text.split('%').skip(1).any(|rest| !starts_with_hex_pair(rest.as_bytes()));
+    !port.is_some_and(is_port)
+        || host.contains([' ', '\\', '^', '`', '{', '|', '}'])
+        || has_bad_escape(rest)
+        || has_bad_escape(fragment)
+}
+
+/// Splits a URL without a query at a colon in its first segment.
+fn split_scheme(url: &str) -> Option<(&str, &str)> {
+    url.split_once(':').filter(|(scheme, _)| !scheme.contains('/'))
+}
+
+fn starts_with_hex_pair(bytes: &[u8]) -> bool {
+    bytes.get(..2).is_some_and(|pair| pair.iter().all(u8::is_ascii_hexdigit))
+}
+
 /// Returns the redirected request, if it stays on the same host.
 fn redirected(get: &Get, location: &str) -> Option<Get> {
     let uri: Uri = escape(&resolve(get, location)).parse().ok()?;
@@ -205,7 +261,7 @@ fn resolve(get: &Get, location: &str) -> String {
     if path.starts_with("//") {
         return format!("{}:{location}", get.scheme);
     }
-    if location.is_empty() || path.starts_with('/') || path.contains(':') {
+    if location.is_empty() || path.starts_with('/') || split_scheme(path).is_some() {
         return location.to_owned();
     }
     if path.is_empty() {
@@ -231,8 +287,7 @@ fn escape(url: &str) -> String {
     let (bytes, mut escaped) = (url.as_bytes(), String::new());
     let path_end = url.find('?').unwrap_or(url.len());
     for (at, byte) in bytes.iter().enumerate() {
-        let begins_escape =
-            bytes.get(at + 1..at + 3).is_some_and(|hex| hex.iter().all(u8::is_ascii_hexdigit));
+        let begins_escape = starts_with_hex_pair(&bytes[at + 1..]);
         let is_invalid_in_path = b"{}|^\\".contains(byte) || (*byte == b'%' && !begins_escape);
         if !byte.is_ascii_graphic() || b"\"<>`".contains(byte) || (at < path_end && is_invalid_in_path) {
             escaped += &format!("%{byte:02X}");
@@ -271,16 +326,22 @@ async fn send_once(get: &Get, purpose: Purpose) -> Result<Head, Error> {
 }
 
 fn request(get: &Get, purpose: Purpose, is_http2: bool) -> http::Result<Request<Bytes>> {
-    let custom = |name: &str| get.headers.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-    let host = custom("host").map_or_else(|| authority(&get.host, get.port), |(_, host)| host.clone());
+    let host = get.header("host").cloned().unwrap_or_else(|| authority(&get.host, get.port));
     let path = escape(&get.path);
     let mut request = if is_http2 {
         Request::get(format!("https://{host}{path}"))
     } else {
-        Request::get(path).header(header::HOST, host).header(header::CONNECTION, "close")
+        Request::get(path).header(header::HOST, host)
     };
+    match purpose {
+        Purpose::Probe if !is_http2 => request = request.header(header::CONNECTION, "close"),
+        Purpose::Hook if get.header("accept-encoding").or(get.header("range")).is_none() => {
+            request = request.header(header::ACCEPT_ENCODING, "gzip");
+        }
+        Purpose::Probe | Purpose::Hook => {}
+    }
     let defaults = [("user-agent", purpose.user_agent()), ("accept", "*/*")];
-    for (name, value) in defaults.iter().filter(|(name, _)| custom(name).is_none()) {
+    for (name, value) in defaults.iter().filter(|(name, _)| get.header(name).is_none()) {
         request = request.header(*name, *value);
     }
     for (name, value) in &get.headers {
@@ -298,7 +359,7 @@ fn request(get: &Get, purpose: Purpose, is_http2: bool) -> http::Result<Request<
 mod tests {
     use k8s_openapi::{api::core::v1::Container, apimachinery::pkg::util::intstr::IntOrString};
 
-    use super::{Get, Purpose, port, redirected, request};
+    use super::{Get, Purpose, is_malformed, port, redirected, request};
 
     #[test]
     fn ports_may_be_named() {
@@ -357,11 +418,36 @@ mod tests {
             ("./x/?to=http://y", "/a/x/?to=http://y"),
             ("../../x y", "/x%20y"),
             (".", "/a/"),
+            ("x/y:z", "/a/x/y:z"),
             ("?e", "/a/b?e"),
         ] {
             assert_eq!(redirected(&get, location).unwrap().path, expected);
         }
         let get = Get { path: "/a b%20?q=\"<\"".into(), ..get };
         assert_eq!(request(&get, Purpose::Probe, false).unwrap().uri(), "/a%20b%20?q=%22%3C%22");
+    }
+
+    #[test]
+    fn a_location_is_malformed_if_go_rejects_it() {
+        for location in ["/100%", "/#%zz", ":x", "1a:b", "http://a:b/", "http://[::1/", "//a b/"] {
+            assert!(is_malformed(location), "{location}");
+        }
+        for location in ["", "/a b%20?100%", "x/y:z", "mailto:a@b", "http://u:p@[::1]:80/", "http://a:/"] {
+            assert!(!is_malformed(location), "{location}");
+        }
+    }
+
+    #[test]
+    fn hooks_and_redirects_have_the_headers_of_the_kubelet() {
+        let of = |scheme: &str| {
+            let action = serde_json::json!({"port": 80, "scheme": scheme});
+            Get::of(&serde_json::from_value(action).unwrap(), &Container::default(), "10.0.0.2").unwrap()
+        };
+        let referred = of("HTTPS").referred_by(&of("HTTP"));
+        let hook = request(&referred, Purpose::Hook, false).unwrap();
+        assert_eq!(hook.headers()["referer"], "http://10.0.0.2:80/");
+        assert_eq!(hook.headers()["accept-encoding"], "gzip");
+        assert!(!hook.headers().contains_key("connection"));
+        assert!(Get { scheme: "http".into(), ..referred }.referred_by(&of("HTTPS")).headers.is_empty());
     }
 }
