@@ -12,6 +12,10 @@ pub const SHIM_MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a data frame on an exec or attach stream, in bytes. Matches the largest pipe read.
 pub const STREAM_FRAME_BYTES_MAX: usize = 64 << 10;
 
+/// The most input that a process can appear to accept without reading any, in bytes: the capacity of a pipe,
+/// and the frame that was being written.
+pub const UNREAD_INPUT_BYTES_MAX: u64 = 128 << 10;
+
 /// Maximum output in one WebSocket message, in bytes. Matches the kubelet. Some clients disconnect if a
 /// message, including its channel number, exceeds 64 KiB.
 pub const WEBSOCKET_OUTPUT_BYTES_MAX: usize = 32 << 10;

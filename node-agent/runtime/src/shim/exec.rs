@@ -21,7 +21,7 @@ use super::stdio::{Ends, Stdio};
 use crate::error::{Error, Result};
 use crate::limits::{
     ATTACH_STALL_TIMEOUT, ATTACH_TAIL_BYTES, BACKGROUND_OUTPUTS_MAX, EXEC_START_TIMEOUT,
-    OUTPUT_DRAIN_TIMEOUT, STREAM_FRAME_BYTES_MAX,
+    OUTPUT_DRAIN_TIMEOUT, STREAM_FRAME_BYTES_MAX, UNREAD_INPUT_BYTES_MAX,
 };
 use crate::sys::files;
 
@@ -136,11 +136,16 @@ impl Running {
         let outputs =
             ends.outputs.into_iter().map(|(source, stream)| copy_output(source, stream, writer.clone()));
         let mut outputs = Box::pin(futures::future::join_all(outputs).fuse());
-        let (disconnected, has_exited) = (Notify::new(), Cell::new(false));
+        let disconnected = Notify::new();
+        let (written, written_at_exit) = (Cell::new(0), Cell::new(None));
         // A client may read only after it has written everything, while a background child holds stdin open.
-        let is_deadlocked = || has_exited.get() && writer.try_lock().is_err();
+        // A child that has read since the exit may continue, so its input is never discarded.
+        let is_deadlocked = || {
+            written_at_exit.get().is_some_and(|before: u64| written.get() - before <= UNREAD_INPUT_BYTES_MAX)
+                && writer.try_lock().is_err()
+        };
         let input = async {
-            feed(&mut reader, ends.stdin, terminal, || {}, is_deadlocked).await;
+            feed(&mut reader, ends.stdin, terminal, || {}, &written, is_deadlocked).await;
             disconnected.notify_one();
             // Sending fails once the process has been reaped. Only this thread reaps, so after a success the
             // PID has not been reused.
@@ -160,7 +165,7 @@ impl Running {
                 code = &mut exit => code,
                 _ = &mut outputs => return exit.await.unwrap_or(UNKNOWN_EXIT_CODE),
             };
-            has_exited.set(true);
+            written_at_exit.set(Some(written.get()));
             if waits_for_output {
                 tokio::select! {
                     _ = &mut outputs => return code.unwrap_or(UNKNOWN_EXIT_CODE),
@@ -178,7 +183,7 @@ impl Running {
         };
         let report = async {
             let code = code.await;
-            has_exited.set(true);
+            written_at_exit.set(Some(written.get()));
             // Ignore a send error: the client may have disconnected while the process kept running.
             let _ = send_frame(&mut *writer.lock().await, Kind::Exit, &code.to_be_bytes()).await;
         };
@@ -218,12 +223,14 @@ async fn copy_output(source: Source, stream: Rc<Stream>, writer: Rc<Mutex<impl A
 }
 
 /// Forwards a client's input to a process until the client disconnects. Calls `on_end` when the client closes
-/// stdin. Discards all further input if a write is stalled and `is_deadlocked` returns true.
+/// stdin, and counts the bytes in `written`. Discards all further input if a write is stalled and
+/// `is_deadlocked` returns true.
 async fn feed(
     reader: &mut OwnedReadHalf,
     mut stdin: Option<Rc<Stream>>,
     terminal: Option<Rc<Stream>>,
     on_end: impl Fn(),
+    written: &Cell<u64>,
     is_deadlocked: impl Fn() -> bool,
 ) {
     while let Ok(Some((kind, payload))) = receive_frame(reader).await {
@@ -234,6 +241,7 @@ async fn feed(
                 {
                     stdin = None;
                 }
+                written.set(written.get() + payload.len() as u64);
             }
             Kind::StdinEnd => {
                 // A terminal cannot be half-closed. The client sends EOF as a control character instead.
@@ -300,7 +308,7 @@ pub async fn attach(
             (true, false) => detach.notify_one(),
             (false, _) => {}
         };
-        feed(&mut reader, wanted, terminal, end, || false).await;
+        feed(&mut reader, wanted, terminal, end, &Cell::new(0), || false).await;
         end();
     };
     let copy = async {

@@ -121,6 +121,31 @@ fn a_client_that_writes_before_it_reads_sees_the_exit() {
 }
 
 #[test]
+fn a_background_reader_keeps_its_input_while_the_client_pauses() {
+    const MEBIBYTES: usize = 32;
+    in_a_pod("paused", async |node, pod| {
+        let id = node.run_container(pod, shell("main", "sleep 1000")).await;
+        let script = format!("exec 3<&0; (sleep 1; head -c {} <&3) & exit 0", MEBIBYTES << 20);
+        let url = exec_url(node, &id, &script, false, true).await;
+        let (mut sender, mut receiver) = websocket(&url, "v5.channel.k8s.io").await.split();
+        let write = async {
+            for _ in 0..MEBIBYTES {
+                sender.send(channel(0, &vec![b'x'; 1 << 20])).await.unwrap();
+            }
+        };
+        let read = async {
+            tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+            let mut count = 0;
+            while count < MEBIBYTES << 20 {
+                let message = receiver.next().await.unwrap().unwrap().into_data();
+                count += message.strip_prefix(&[1]).map_or(0, <[u8]>::len);
+            }
+        };
+        tokio::time::timeout(2 * TIMEOUT, futures::future::join(write, read)).await.unwrap();
+    });
+}
+
+#[test]
 fn a_large_input_message_arrives_or_fails_the_session() {
     in_a_pod("large", async |node, pod| {
         let id = node.run_container(pod, shell("main", "sleep 1000")).await;
