@@ -214,6 +214,8 @@ pub const PLUGINS_MAX: usize = 256;
 pub const PLUGINS_DEPTH_MAX: usize = 4;
 /// Timeout for plugin registration calls, as upstream.
 pub const PLUGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a CSI driver's registration repeats a failed write of the Node or CSINode, as upstream.
+pub const CSI_NODE_RETRIES: u32 = 3;
 /// Backoff after a failed plugin registration, as upstream.
 pub const PLUGIN_RETRY: Policy = Policy::exact(Duration::from_millis(500), Duration::from_secs(122));
 

@@ -246,3 +246,15 @@ async fn a_refresh_does_not_examine_the_host_path_of_a_claim() {
         .await;
     assert!(!share.exists());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_csi_driver_registers_although_a_write_fails() {
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    let shared = node.start_agent();
+    let machine = serde_json::from_value(json!({"metadata": {"name": "n1"}})).unwrap();
+    node.client.create::<k8s_openapi::api::core::v1::Node>(&machine).await.unwrap();
+    node.objects.fail_writes(2, api::Status::internal("unavailable"));
+    let node_info = proto::csi::NodeGetInfoResponse { node_id: "id".into(), ..Default::default() };
+    crate::csi::node::install(&shared, "driver", &node_info).await.unwrap();
+}

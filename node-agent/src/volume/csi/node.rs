@@ -16,16 +16,29 @@ use serde_json::{Value, json};
 use tracing::info;
 
 use super::Error;
-use crate::shared::Shared;
+use crate::{limits, shared::Shared};
 
 /// Node annotation: a JSON object that maps driver names to node IDs.
 pub(super) const IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
 /// Adds a driver to the Node and CSINode. Must not be called concurrently.
+///
+/// Retries briefly after an API error, because a failed registration restarts the driver's registrar.
 pub async fn install(shared: &Shared, driver: &str, node_info: &NodeGetInfoResponse) -> Result<(), Error> {
     if node_info.node_id.is_empty() {
         return Err(Error::NoNodeId);
     }
+    let mut backoff = retry::BRIEF.backoff();
+    loop {
+        match try_install(shared, driver, node_info).await {
+            Err(Error::Api(_)) if backoff.failures() < limits::CSI_NODE_RETRIES => {}
+            outcome => return outcome,
+        }
+        backoff.wait().await;
+    }
+}
+
+async fn try_install(shared: &Shared, driver: &str, node_info: &NodeGetInfoResponse) -> Result<(), Error> {
     let node: Node = shared.client.all().get(&shared.options.node_name).await?;
     if let Some(patch) = node_patch(&node, driver, &node_info.node_id, &topology(node_info))? {
         shared.client.all::<Node>().merge(refs::name(&node), &patch).await?;
