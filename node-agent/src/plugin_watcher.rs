@@ -80,7 +80,9 @@ struct Plan {
 
 /// Watches the registration directory until shutdown.
 pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
-    shutdown.run_until_cancelled(Registry::new(shared).run_loop()).await;
+    let csi_node = csi::registration::ensure_csi_node(&shared);
+    let registry = Registry::new(Arc::clone(&shared)).run_loop();
+    shutdown.run_until_cancelled(futures::future::join(csi_node, registry)).await;
 }
 
 struct Registry {
@@ -110,7 +112,6 @@ impl Registry {
                 warn!(path = %dir.display(), %error, "cannot create or label a plugin directory");
             }
         }
-        csi::registration::ensure_csi_node(&self.shared).await;
         let mut check = tokio::time::interval(limits::PLUGINS_CHECK);
         loop {
             tokio::select! {

@@ -258,3 +258,18 @@ async fn a_csi_driver_registers_although_a_write_fails() {
     let node_info = proto::csi::NodeGetInfoResponse { node_id: "id".into(), ..Default::default() };
     crate::csi::node::install(&shared, "driver", &node_info).await.unwrap();
 }
+
+#[tokio::test]
+async fn plugins_are_discovered_without_a_csi_node() {
+    let mut node = Node::start().await;
+    node.stop_agent().await;
+    let shared = node.start_agent();
+    let registry = shared.csi.layout().registry();
+    std::fs::create_dir_all(&registry).unwrap();
+    let plugin = tokio::net::UnixListener::bind(registry.join("plugin.sock")).unwrap();
+    // The CSINode cannot be created, because there is no Node.
+    tokio::select! {
+        () = crate::plugin_watcher::run(shared, Default::default()) => panic!("the watcher exited"),
+        called = tokio::time::timeout(crate::limits::PLUGIN_TIMEOUT, plugin.accept()) => assert!(called.is_ok()),
+    }
+}

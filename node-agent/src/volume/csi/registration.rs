@@ -11,8 +11,9 @@ use tracing::{debug, info, warn};
 use super::{Error, Registered, driver::Driver, node};
 use crate::{limits, shared::Shared};
 
-/// Creates the initial CSINode, retrying indefinitely.
+/// Creates the initial CSINode, retrying indefinitely. Registrations of CSI drivers wait meanwhile.
 pub async fn ensure_csi_node(shared: &Shared) {
+    let _turn = shared.csi.writing.lock().await;
     let mut backoff = retry::REQUEST.backoff();
     while let Err(error) = node::ensure_csi_node(shared).await {
         // Usually the Node is not registered yet.
