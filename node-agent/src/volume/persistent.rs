@@ -449,6 +449,12 @@ pub fn set_up(
     }
     let io = |e| Error::File(at.to_owned(), e);
     let target = match source {
+        // Against the specification, a CSI driver may publish a single file.
+        Source::Host { path, .. } | Source::Directory { path, .. }
+            if csi::layout::is_csi_path(path) && path.is_file() =>
+        {
+            path
+        }
         Source::Host { path, r#type } => {
             host::check(&path.to_string_lossy(), r#type)?;
             path
@@ -665,6 +671,18 @@ mod tests {
         assert!(!unlink_if_stale(&kernel, &at, Path::new("/volumes")));
         assert!(unlink_if_stale(&rebooted, &at, Path::new("/volumes")));
         assert!(!is_settled(&kernel, &at), "the driver's mount alone does not complete the setup");
+    }
+
+    #[test]
+    fn only_a_csi_volume_may_be_a_file() {
+        let dir = tempfile::tempdir().unwrap();
+        for (plugin, is_accepted) in [("kubernetes.io~csi", true), ("other", false)] {
+            let (at, path) = (dir.path().join(plugin).join("link"), dir.path().join(plugin).join("mount"));
+            fs::create_dir(dir.path().join(plugin)).unwrap();
+            fs::write(&path, "").unwrap();
+            let source = Source::Host { path, r#type: "Directory".into() };
+            assert_eq!(set_up(&Fake::default(), &at, &source, None).is_ok(), is_accepted);
+        }
     }
 
     #[test]
