@@ -8,6 +8,7 @@ use std::{
 
 use api::objects::Objects;
 use client::{Informer, Informers, informer::Selection};
+use futures::FutureExt as _;
 use k8s_openapi::api::{
     certificates::v1::ClusterTrustBundle,
     core::v1::{ClusterTrustBundleProjection, ConfigMap, Container, Pod, Secret},
@@ -152,6 +153,16 @@ enum Copy {
     TrustBundles(Informer<ClusterTrustBundle>),
 }
 
+impl Copy {
+    async fn wait_synced(&self) {
+        match self {
+            Self::ConfigMap(informer) => informer.wait_synced().await,
+            Self::Secret(informer) => informer.wait_synced().await,
+            Self::TrustBundles(informer) => informer.wait_synced().await,
+        }
+    }
+}
+
 impl References {
     /// Creates an empty cache whose watches use `objects` and stop at shutdown.
     pub fn new(objects: Arc<dyn Objects>, shutdown: CancellationToken) -> Self {
@@ -279,18 +290,15 @@ impl PodReferences {
         self
     }
 
-    /// Waits for the initial sync of all referenced objects. Fails on timeout.
-    pub async fn synced(&self) -> Result<(), env::Error> {
+    /// Waits for the initial sync of all referenced objects, or for a timeout. Reading an object that has not
+    /// synced then fails.
+    pub async fn wait_synced(&self) {
         let all = async {
             for watched in self.held.values() {
-                match &watched.copy {
-                    Copy::ConfigMap(informer) => informer.wait_synced().await,
-                    Copy::Secret(informer) => informer.wait_synced().await,
-                    Copy::TrustBundles(informer) => informer.wait_synced().await,
-                }
+                watched.copy.wait_synced().await;
             }
         };
-        tokio::time::timeout(limits::REFERENCE_TIMEOUT, all).await.map_err(|_| env::Error::NotSynced)
+        _ = tokio::time::timeout(limits::REFERENCE_TIMEOUT, all).await;
     }
 
     /// Returns the bundle named by `source`, or all bundles for the signer that it specifies.
@@ -307,10 +315,11 @@ impl PodReferences {
 
     fn get(&self, kind: Kind, name: &str) -> Result<&Watched, env::Error> {
         let reference = Reference { kind, name: name.to_owned() };
-        self.held
-            .get(&reference)
-            .map(Arc::as_ref)
-            .ok_or_else(|| env::Error::TooManyReferences(name.to_owned()))
+        let watched =
+            self.held.get(&reference).ok_or_else(|| env::Error::TooManyReferences(name.to_owned()))?;
+        // An exhausted task budget must not make a synced object look unsynced.
+        let synced = tokio::task::coop::unconstrained(watched.copy.wait_synced()).now_or_never();
+        synced.map(|()| watched.as_ref()).ok_or(env::Error::NotSynced)
     }
 }
 
@@ -363,7 +372,7 @@ mod tests {
             names.iter().filter(|name| hold.config_map(name).unwrap().is_some()).count()
         };
         let first = references.hold(&pod, &Arc::default());
-        first.synced().await.unwrap();
+        first.wait_synced().await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         objects.break_watches();
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -372,7 +381,7 @@ mod tests {
             client.create(&serde_json::from_value::<ConfigMap>(map).unwrap()).await.unwrap();
         }
         let second = references.hold(&pod, &Arc::default());
-        second.synced().await.unwrap();
+        second.wait_synced().await;
         assert_eq!((known(&first), known(&second)), (0, 20));
         let watches = limits::WATCHED_REFERENCES_MAX - references.shared.slots.available_permits();
         assert_eq!(watches, 40, "the replaced watches still count");
@@ -391,14 +400,14 @@ mod tests {
         let pod = json!({"metadata": {"namespace": "ns"}, "spec": spec});
         let pod: Pod = serde_json::from_value(pod).unwrap();
         let first = references.hold(&pod, &Arc::default());
-        first.synced().await.unwrap();
+        first.wait_synced().await;
         tokio::time::sleep(Duration::from_secs(1)).await;
         objects.break_watches();
         tokio::time::sleep(Duration::from_millis(1)).await;
         let map = json!({"metadata": {"name": "map", "namespace": "ns"}});
         client.create(&serde_json::from_value::<ConfigMap>(map).unwrap()).await.unwrap();
         let second = references.hold(&pod, &Arc::default());
-        second.synced().await.unwrap();
+        second.wait_synced().await;
         assert!(second.config_map("map").unwrap().is_some());
     }
 
@@ -409,7 +418,7 @@ mod tests {
         let pod: Pod =
             serde_json::from_value(json!({"metadata": {"namespace": "ns"}, "spec": spec})).unwrap();
         let hold = references.hold(&pod, &Arc::default());
-        hold.synced().await.unwrap();
+        hold.wait_synced().await;
         assert!(references.is_empty() && hold.secret("a,b").unwrap().is_none());
     }
 
@@ -425,7 +434,7 @@ mod tests {
             serde_json::from_value(json!({"metadata": {"namespace": "ns"}, "spec": spec})).unwrap();
         let has_map = |hold: &PodReferences| hold.config_map("map").unwrap().is_some();
         let first = references.hold(&pod, &Arc::default());
-        first.synced().await.unwrap();
+        first.wait_synced().await;
         assert!(has_map(&first));
         client.namespaced::<ConfigMap>("ns").delete("map").await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;

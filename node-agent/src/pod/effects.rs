@@ -57,8 +57,7 @@ async fn set_up(
     let mut volumes: Vec<_> = spec::needed_volumes(&pod).into_iter().cloned().collect();
     // A host path may be removed while the pod runs, and must not be created again.
     volumes.retain(|volume| !is_refresh || volume.host_path.is_none());
-    let first = volumes.first().map(|v| v.name.clone()).unwrap_or_default();
-    hold.synced().await.map_err(|error| Failure::new(&first, error))?;
+    hold.wait_synced().await;
     // Continue after a failure, so that tokens in other volumes are refreshed before they expire.
     let mut failed = None;
     let mut credentials = credentials.lock().await;

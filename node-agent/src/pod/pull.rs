@@ -125,7 +125,7 @@ impl Start {
         let names = spec::of(&self.pod).image_pull_secrets.as_deref().unwrap_or_default();
         if !names.is_empty() {
             // Treat a Secret that does not sync in time as missing, because the image may be public.
-            drop(self.hold.synced().await);
+            self.hold.wait_synced().await;
         }
         let secrets: Vec<_> = names.iter().filter_map(|r| self.hold.secret(&r.name).ok().flatten()).collect();
         image::credentials(reference, secrets.iter().map(AsRef::as_ref))

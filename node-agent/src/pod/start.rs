@@ -249,7 +249,7 @@ impl Start {
         volumes: &volume::mounts::Images,
         given: v1::ContainerConfig,
     ) -> Result<v1::ContainerConfig, ConfigError> {
-        self.hold.synced().await?;
+        self.hold.wait_synced().await;
         self.services_synced().await?;
         let mut variables = self.variables(container)?;
         add_missing(&mut variables, given.envs.into_iter().map(|one| (one.key, one.value)), |one| &one.0);

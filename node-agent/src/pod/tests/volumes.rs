@@ -273,3 +273,25 @@ async fn plugins_are_discovered_without_a_csi_node() {
         called = tokio::time::timeout(crate::limits::PLUGIN_TIMEOUT, plugin.accept()) => assert!(called.is_ok()),
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_config_map_that_does_not_sync_fails_only_its_volume() {
+    let node = Node::start().await;
+    let map = json!({"metadata": {"name": "map", "namespace": "default"}});
+    node.client.create::<ConfigMap>(&serde_json::from_value(map).unwrap()).await.unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    node.objects.forbid_watches(true);
+    node.objects.fail_conversion(&api::GroupVersionResource::new("", "v1", "configmaps"), true);
+    let name = json!({"path": "name", "fieldRef": {"fieldPath": "metadata.name"}});
+    let volumes = json!([
+        {"name": "facts", "downwardAPI": {"items": [name]}},
+        {"name": "map", "configMap": {"name": "map", "optional": true}},
+    ]);
+    let mounts = ["facts", "map"].map(|name| json!({"name": name, "mountPath": name}));
+    let web = json!({"name": "web", "image": "web:1", "volumeMounts": mounts});
+    let uid = node.create(json!({"containers": [web], "volumes": volumes})).await.metadata.uid.unwrap();
+    let file = node.dir.path().join(format!("pods/{uid}/volumes/kubernetes.io~downward-api/facts/name"));
+    node.wait_until("the other volume", || file.exists()).await;
+    node.objects.forbid_watches(false);
+    node.wait_for_event("FailedMount", "volume \"map\" : failed to sync").await;
+}
