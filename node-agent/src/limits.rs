@@ -74,6 +74,8 @@ pub const ADMISSION_RECHECK: Duration = Duration::from_secs(10);
 pub const SIGNAL_GRACE_S_MIN: i64 = 2;
 /// Backoff for volume setup, resizes and teardown.
 pub const SETUP_RETRY: Policy = Policy::exact(Duration::from_millis(500), Duration::from_secs(60));
+/// The interval at which a running pod's generated files are refreshed while the setup of another volume hangs.
+pub const REFRESH_DURING_SETUP: Policy = Policy::exact(POD_RESYNC, POD_RESYNC);
 /// Resync interval of a pod, independent of events.
 pub const POD_RESYNC: Duration = Duration::from_secs(60);
 /// Resync interval of a pod in steady state. Runtime changes are detected by relisting instead.

@@ -1,10 +1,13 @@
 //! Executes a pod worker's actions, except container starts and stops. The `plan` module decides which
 //! actions to run.
 
-use std::{io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc};
 
 use client::{DeleteParams, error::chain};
-use k8s_openapi::api::{core::v1::Pod, node::v1::RuntimeClass};
+use k8s_openapi::api::{
+    core::v1::{Pod, Volume},
+    node::v1::RuntimeClass,
+};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
@@ -14,90 +17,108 @@ use super::{
     security, start,
 };
 use crate::{
+    budget::Budget,
     cri::{self, v1},
-    device, dra, env, log_archive,
+    device, dra, env, limits, log_archive,
     references::PodReferences,
     shared::Shared,
     spec,
-    volume::{self, Credentials, Failure, payload},
+    volume::{self, Credentials, Failure, Work, payload},
 };
 
-/// Sets up or refreshes the volumes that a pod needs.
-pub(super) async fn volumes(
-    shared: Arc<Shared>,
-    pod: Arc<Pod>,
-    hold: Arc<PodReferences>,
-    credentials: Arc<Mutex<Credentials>>,
-    pod_ips: Vec<String>,
-    is_refresh: bool,
-    cancel: CancellationToken,
-) -> Outcome {
-    let outcome =
-        set_up(Arc::clone(&shared), Arc::clone(&pod), &hold, &credentials, &pod_ips, is_refresh, &cancel)
-            .await;
-    if outcome.is_err() && !cancel.is_cancelled() {
-        let volumes = shared.host.volumes_over_limit(&shared, spec::uid(&pod)).await;
-        if !volumes.is_empty() {
-            return Outcome::OverAttachmentLimit(volumes);
-        }
-    }
-    Outcome::Volumes(outcome.map_err(|failure| failure.in_pod(&pod)))
+/// The setup or refresh of a pod's volumes.
+pub(super) struct Volumes {
+    pub(super) shared: Arc<Shared>,
+    pub(super) pod: Arc<Pod>,
+    pub(super) hold: Arc<PodReferences>,
+    pub(super) credentials: Arc<Mutex<Credentials>>,
+    pub(super) pod_ips: Vec<String>,
+    /// Canceled when the pod is stopping.
+    pub(super) cancel: CancellationToken,
 }
 
-async fn set_up(
-    shared: Arc<Shared>,
-    pod: Arc<Pod>,
-    hold: &PodReferences,
-    credentials: &Mutex<Credentials>,
-    pod_ips: &[String],
-    is_refresh: bool,
-    cancel: &CancellationToken,
-) -> Result<Option<jiff::Timestamp>, Failure> {
-    let now = shared.clock.now();
-    let mut volumes: Vec<_> = spec::needed_volumes(&pod).into_iter().cloned().collect();
-    // A host path may be removed while the pod runs, and must not be created again.
-    volumes.retain(|volume| !is_refresh || volume.host_path.is_none());
-    hold.wait_synced().await;
-    // Continue after a failure, so that tokens in other volumes are refreshed before they expire.
-    let mut failed = None;
-    let mut credentials = credentials.lock().await;
-    for volume in &volumes {
-        let token_specs = payload::tokens(volume);
-        let tokens = credentials.tokens.refresh(&shared.client, &pod, &token_specs, now).await;
-        let certificates =
-            cancel.run_until_cancelled(credentials.certificates.refresh(&shared, &pod, volume)).await;
-        let certificates = certificates.unwrap_or(Ok(())).map_err(volume::Error::Certificate);
-        if let Err(error) = tokens.map_err(volume::Error::Token).and(certificates) {
-            failed.get_or_insert(Failure::new(&volume.name, error));
-        }
-    }
-    let (texts, certificates) = (credentials.tokens.texts(), credentials.certificates.issued());
-    let due = credentials.tokens.due().into_iter().chain(credentials.certificates.due(now)).min();
-    drop(credentials);
-    let (mut claims, settled) = shared.host.claims(&shared, &pod, is_refresh, cancel).await;
-    let (host_ips, allocatable) = (shared.host_ips(), shared.allocatable());
-    let mut works = Vec::with_capacity(volumes.len());
-    {
-        let facts = env::Facts { pod: &pod, pod_ips, host_ips: &host_ips, allocatable: &allocatable };
-        let budget =
-            crate::budget::Budget::new("the files of the pod's volumes", crate::limits::POD_FILES_BYTES_MAX);
-        let inputs = payload::Inputs {
-            facts,
-            sources: hold,
-            tokens: &texts,
-            certificates: &certificates,
-            trust_bundles: &|source| hold.trust_bundles(source),
-            budget,
+impl Volumes {
+    /// Sets up all volumes that the pod needs. `is_refresh` is set if they have been set up before.
+    pub(super) async fn mount(self, is_refresh: bool) -> Outcome {
+        let Self { shared, pod, cancel, .. } = &self;
+        // The files come first, because the other volumes may wait for a driver or a file server.
+        let written = self.write_files().await;
+        let (claims, settled) = shared.host.claims(shared, pod, is_refresh, cancel).await;
+        let is_due = |volume: &Volume| {
+            // A host path may be removed while the pod runs, and must not be created again.
+            let is_checked = is_refresh && volume.host_path.is_some();
+            !(volume::is_generated(volume) || is_checked || settled.contains(&volume.name))
         };
-        for volume in volumes.into_iter().filter(|volume| !settled.contains(&volume.name)) {
-            match claims.remove(&volume.name).unwrap_or_else(|| volume::plan_setup(&inputs, &volume)) {
-                Ok(work) => works.push((volume, work)),
-                Err(failure) => drop(failed.get_or_insert(failure)),
+        let mounted = self.set_up(is_due, claims, &Credentials::default()).await;
+        let outcome = mounted.and(written);
+        if outcome.is_err() && !cancel.is_cancelled() {
+            let volumes = shared.host.volumes_over_limit(shared, spec::uid(pod)).await;
+            if !volumes.is_empty() {
+                return Outcome::OverAttachmentLimit(volumes);
             }
         }
+        Outcome::Volumes(outcome.map_err(|failure| failure.in_pod(pod)))
     }
-    shared.host.set_up_volumes(&shared, &pod, works).await?;
-    failed.map_or(Ok(due), Err)
+
+    /// Refreshes only the volumes that are generated from API objects.
+    pub(super) async fn refresh_files(self) -> Outcome {
+        Outcome::Refreshed(self.write_files().await.map(drop))
+    }
+
+    /// Writes the generated volumes, and returns when their credentials must be refreshed.
+    async fn write_files(&self) -> Result<Option<jiff::Timestamp>, Failure> {
+        let Self { shared, pod, cancel, .. } = self;
+        let now = shared.clock.now();
+        self.hold.wait_synced().await;
+        // Continue after a failure, so that tokens in other volumes are refreshed before they expire.
+        let mut failed = None;
+        // The lock also keeps two actions from writing the same files.
+        let mut credentials = self.credentials.lock().await;
+        for volume in spec::needed_volumes(pod) {
+            let token_specs = payload::tokens(volume);
+            let tokens = credentials.tokens.refresh(&shared.client, pod, &token_specs, now).await;
+            let certificates =
+                cancel.run_until_cancelled(credentials.certificates.refresh(shared, pod, volume)).await;
+            let certificates = certificates.unwrap_or(Ok(())).map_err(volume::Error::Certificate);
+            if let Err(error) = tokens.map_err(volume::Error::Token).and(certificates) {
+                failed.get_or_insert(Failure::new(&volume.name, error));
+            }
+        }
+        let due = credentials.tokens.due().into_iter().chain(credentials.certificates.due(now)).min();
+        let written = self.set_up(volume::is_generated, BTreeMap::new(), &credentials).await;
+        failed.map_or(written.map(|()| due), Err)
+    }
+
+    /// Sets up the selected volumes, and continues after a failure. `claims` has the work for resolved claims.
+    async fn set_up(
+        &self,
+        is_selected: impl Fn(&Volume) -> bool,
+        mut claims: BTreeMap<String, Result<Work, Failure>>,
+        credentials: &Credentials,
+    ) -> Result<(), Failure> {
+        let Self { shared, pod, hold, pod_ips, .. } = self;
+        let (mut works, mut failed) = (Vec::new(), None);
+        {
+            let (host_ips, allocatable) = (shared.host_ips(), shared.allocatable());
+            let (texts, certificates) = (credentials.tokens.texts(), credentials.certificates.issued());
+            let inputs = payload::Inputs {
+                facts: env::Facts { pod, pod_ips, host_ips: &host_ips, allocatable: &allocatable },
+                sources: &**hold,
+                tokens: &texts,
+                certificates: &certificates,
+                trust_bundles: &|source| hold.trust_bundles(source),
+                budget: Budget::new("the files of the pod's volumes", limits::POD_FILES_BYTES_MAX),
+            };
+            for volume in spec::needed_volumes(pod).into_iter().filter(|volume| is_selected(volume)) {
+                match claims.remove(&volume.name).unwrap_or_else(|| volume::plan_setup(&inputs, volume)) {
+                    Ok(work) => works.push((volume.clone(), work)),
+                    Err(failure) => drop(failed.get_or_insert(failure)),
+                }
+            }
+        }
+        shared.host.set_up_volumes(shared, pod, works).await?;
+        failed.map_or(Ok(()), Err)
+    }
 }
 
 /// Creates the sandbox, with the directories it needs, once the pod's ResourceClaims are prepared.

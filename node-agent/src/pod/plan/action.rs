@@ -9,6 +9,8 @@ use jiff::Timestamp;
 pub enum Key {
     /// The pod's volumes.
     Volumes,
+    /// The generated files, while the setup of the volumes is in progress.
+    Refresh,
     /// Sandbox creation.
     Sandbox,
     /// A sandbox stop, by ID.
@@ -35,6 +37,7 @@ impl Key {
         match self {
             Self::StopSandbox(id) | Self::Kill(id) | Self::Remove(id) => Some(id),
             Self::Volumes
+            | Self::Refresh
             | Self::Sandbox
             | Self::Start(_)
             | Self::Resize
@@ -85,6 +88,8 @@ impl Event {
 pub enum Action {
     /// Set up or refresh the volumes.
     MountVolumes,
+    /// Refresh only the volumes that are generated from API objects.
+    RefreshFiles,
     /// Create a sandbox.
     CreateSandbox {
         /// The number of earlier sandboxes.
@@ -157,6 +162,7 @@ impl Action {
     pub fn key(&self) -> Key {
         match self {
             Self::MountVolumes => Key::Volumes,
+            Self::RefreshFiles => Key::Refresh,
             Self::CreateSandbox { .. } => Key::Sandbox,
             Self::StopSandbox { id } => Key::StopSandbox(id.clone()),
             Self::Start { name, .. } => Key::Start(name.clone()),

@@ -252,6 +252,7 @@ impl Memory {
         match action {
             Action::MountVolumes => {
                 self.due.set(Key::Volumes, None);
+                self.due.set(Key::Refresh, Some(clock::after(now, limits::REFRESH_DURING_SETUP.first())));
                 self.volumes.is_added = false;
             }
             Action::Start { name, after, .. } => {
@@ -271,7 +272,8 @@ impl Memory {
                     self.abandoned.insert(id.clone());
                 }
             }
-            Action::CreateSandbox { .. }
+            Action::RefreshFiles
+            | Action::CreateSandbox { .. }
             | Action::StopSandbox { .. }
             | Action::RemoveSandbox { .. }
             | Action::Discard

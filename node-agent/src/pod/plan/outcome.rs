@@ -19,6 +19,8 @@ use crate::{
 pub(in crate::pod) enum Outcome {
     /// Volume setup finished. Contains the next refresh time, if any.
     Volumes(Result<Option<Timestamp>, volume::Failure>),
+    /// The generated files were refreshed.
+    Refreshed(Result<(), volume::Failure>),
     /// These volumes exceed the node's attachment limit.
     OverAttachmentLimit(Vec<String>),
     /// The ResourceClaims could not be prepared, so there is no sandbox.
@@ -71,6 +73,10 @@ impl Memory {
             }
             Outcome::Volumes(Err(failure)) => {
                 (limits::SETUP_RETRY, Some(Event::warning(failure.reason(), chain(failure))))
+            }
+            Outcome::Refreshed(outcome) => {
+                let failure = outcome.as_ref().err().filter(|_| !self.is_stopping);
+                (limits::REFRESH_DURING_SETUP, failure.map(|why| Event::warning(why.reason(), chain(why))))
             }
             Outcome::Unprepared(why) => {
                 let text = format!("Failed to prepare dynamic resources: {}", chain(why));

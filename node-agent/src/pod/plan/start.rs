@@ -19,6 +19,10 @@ pub(super) fn start(context: Context<'_>, plan: &mut Plan) {
     if memory.due.at(&Key::Volumes).is_some() || !memory.volumes.are_ready {
         plan.act(context, Action::MountVolumes);
     }
+    // A driver or file server that hangs must not let the tokens of running containers expire.
+    if memory.busy.contains(&Key::Volumes) && observed.running().next().is_some() {
+        plan.act(context, Action::RefreshFiles);
+    }
     let is_clear = restart::clear_earlier_rounds(context, plan);
     match observed.usable_sandbox(spec::host_network(pod)) {
         None => replace_sandbox(context, plan),

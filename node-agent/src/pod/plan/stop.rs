@@ -35,7 +35,8 @@ pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
         }
         None => {}
     }
-    let starting = memory.busy.iter().any(|k| matches!(k, Key::Start(_) | Key::Sandbox | Key::Volumes));
+    let starting =
+        memory.busy.iter().any(|k| matches!(k, Key::Start(_) | Key::Sandbox | Key::Volumes | Key::Refresh));
     if starting {
         return;
     }

@@ -73,6 +73,7 @@ pub(super) fn names(plan: &Plan) -> Vec<String> {
         Action::RemoveSandbox { id } => format!("remove {id}"),
         Action::Resize { ids, .. } => format!("resize {}", ids.join(" ")),
         Action::MountVolumes => "mount".into(),
+        Action::RefreshFiles => "refresh".into(),
         Action::Discard => "discard".into(),
         Action::TearDown => "tear down".into(),
         Action::Delete => "delete".into(),

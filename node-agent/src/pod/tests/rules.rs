@@ -11,7 +11,7 @@ use crate::{
     cri::{Error, Kind},
     pod::{
         observed::{Container, Observed, Sandbox, State},
-        plan::{Context, Key, Memory, Outcome, Plan, Reason, Stop, plan},
+        plan::{Action, Context, Key, Memory, Outcome, Plan, Reason, Stop, plan},
         start::Failure,
     },
     sys::clock::after,
@@ -172,6 +172,7 @@ fn each_failure_has_its_delay_and_event() {
         (Key::Sandbox, Outcome::Sandbox(error()), 10, Some("FailedCreatePodSandBox")),
         (Key::Sandbox, Outcome::NetworkNotReady(String::new()), 1, Some("NetworkNotReady")),
         (Key::Kill("a-0".into()), Outcome::Killed(error()), 1, None),
+        (Key::Refresh, Outcome::Refreshed(Ok(())), 60, None),
         (Key::TearDown, Outcome::Panicked, 1, None),
         (Key::Delete, Outcome::Deleted(Ok(())), 10, None),
         (start(), failed_start(Reason::ErrImagePull), 300, None),
@@ -269,4 +270,15 @@ fn a_reverted_pod_level_resize_updates_the_inherited_limits() {
     memory.resize.pod_level.clone_from(&crate::spec::of(&pod).resources);
     memory.resize.pod_limits_due = true;
     assert_eq!(names(&decide(&pod, &observe(&pod, true, "a"), &memory)), ["resize a-0"]);
+}
+
+#[test]
+fn the_files_of_running_containers_are_refreshed_while_a_volume_hangs() {
+    for (instances, now_s, expected) in [("a", 59, ""), ("a", 60, "refresh"), ("", 60, "")] {
+        let (pod, mut memory, last) = (pod_of("Always", "a"), Memory::default(), &PodStatus::default());
+        let observed = observe(&pod, true, instances);
+        memory.begin(&Action::MountVolumes, &pod, &observed, NOW);
+        let plan = plan(Context { pod: &pod, observed: &observed, memory: &memory, last, now: at(now_s) });
+        assert_eq!(names(&plan).concat(), expected, "{instances} {now_s}");
+    }
 }

@@ -47,19 +47,12 @@ impl Worker {
         }
         let handle = match action {
             Action::MountVolumes => {
-                let (hold, credentials) = (self.hold(), Arc::clone(&self.credentials));
-                let ips = self.pod_ips(observed);
-                let cancel = self.tasks.cancel.clone();
-                let is_refresh = self.memory.volumes.are_ready;
-                self.tasks.running.spawn(effects::volumes(
-                    shared,
-                    pod,
-                    hold,
-                    credentials,
-                    ips,
-                    is_refresh,
-                    cancel,
-                ))
+                let mount = self.volumes(observed).mount(self.memory.volumes.are_ready);
+                self.tasks.running.spawn(mount)
+            }
+            Action::RefreshFiles => {
+                let refresh = self.volumes(observed).refresh_files();
+                self.tasks.running.spawn(refresh)
             }
             Action::CreateSandbox { attempt } => {
                 self.tasks.running.spawn(effects::sandbox(shared, pod, attempt))
@@ -121,6 +114,17 @@ impl Worker {
             Action::Delete => self.tasks.running.spawn(effects::delete(shared, pod)),
         };
         self.tasks.keys.insert(handle.id(), key);
+    }
+
+    fn volumes(&mut self, observed: &Observed) -> effects::Volumes {
+        effects::Volumes {
+            shared: Arc::clone(&self.shared),
+            pod: Arc::clone(&self.pod),
+            hold: self.hold(),
+            credentials: Arc::clone(&self.credentials),
+            pod_ips: self.pod_ips(observed),
+            cancel: self.tasks.cancel.clone(),
+        }
     }
 
     pub(super) fn settle(&mut self, done: Result<(Id, Outcome), JoinError>) {
