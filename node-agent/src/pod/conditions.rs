@@ -93,8 +93,11 @@ fn transient(context: Context<'_>, plan: &Plan, status: &PodStatus) -> [Option<V
         let disrupted = memory.stopped.as_ref().filter(|stop| stop.is_disruption);
         return [None, None, disrupted.map(|stop| holds(TERMINATION, stop.message.clone()))];
     }
-    let pending =
-        memory.resize.pending.as_ref().map(|requested| holds(requested.reason, requested.message.clone()));
+    let pending = memory
+        .resize
+        .pending
+        .as_ref()
+        .map(|requested| holds(requested.reason.as_str(), requested.message.clone()));
     let resizing = plan.resizing.then(|| match &memory.resize.error {
         Some(why) => holds("Error", why.clone()),
         None => Verdict::yes(),

@@ -33,11 +33,30 @@ pub enum Error {
     Runtime(#[from] cri::Error),
 }
 
-/// The reason a resize is pending.
+/// Why a resize cannot be allocated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The resize waits for capacity.
+    Deferred,
+    /// The resize is impossible on this node.
+    Infeasible,
+}
+
+impl Obstacle {
+    /// Returns the reason of the `PodResizePending` condition.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Deferred => "Deferred",
+            Self::Infeasible => "Infeasible",
+        }
+    }
+}
+
+/// A resize that is not allocated yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pending {
-    /// `Deferred` until capacity is available, or `Infeasible` on this node.
-    pub reason: &'static str,
+    /// Why the resize is pending.
+    pub reason: Obstacle,
     /// A human-readable message.
     pub message: String,
     /// The pod generation that requested the resize.

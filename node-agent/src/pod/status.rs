@@ -15,7 +15,7 @@ use super::{
     conditions,
     observed::{Container, State},
     phase::{self, Phase},
-    plan::{Context, Key, Plan},
+    plan::{Context, KILLED_EXIT_CODE, Key, Plan},
     resources,
 };
 use crate::{
@@ -264,10 +264,8 @@ fn container(
     if let Some(before) = before.filter(|before| before.container_id == status.container_id) {
         status.restart_count = status.restart_count.max(before.restart_count);
     }
-    let has_hook = container.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
     match seen.state {
-        // A container runs only once its postStart hook has returned.
-        State::Running if has_hook && context.memory.is_starting(&container.name) => {
+        State::Running if context.memory.awaits_hook(container) => {
             status.state = Some(initial_state(context.pod));
         }
         State::Running => {
@@ -377,7 +375,7 @@ fn lost_state(container_id: Option<String>) -> ContainerState {
     let end = ContainerStateTerminated {
         reason: Some("ContainerStatusUnknown".into()),
         message: Some("The container could not be located when the pod was terminated".into()),
-        exit_code: 137,
+        exit_code: KILLED_EXIT_CODE,
         container_id,
         ..ContainerStateTerminated::default()
     };

@@ -19,6 +19,8 @@ pub enum Key {
     Start(String),
     /// A container stop, by ID.
     Kill(String),
+    /// The warning that the containers have outlived the grace period of a stop request. Has only a due time.
+    Overdue,
     /// An in-place resize.
     Resize,
     /// Removal of a dead container or sandbox, by ID.
@@ -40,6 +42,7 @@ impl Key {
             | Self::Refresh
             | Self::Sandbox
             | Self::Start(_)
+            | Self::Overdue
             | Self::Resize
             | Self::Discard
             | Self::TearDown

@@ -6,7 +6,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
 
 use super::{Action, Event, Key, Plan, Reason};
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The exit code after SIGKILL.
-pub(super) const KILLED_EXIT_CODE: i32 = 137;
+pub(in crate::pod) const KILLED_EXIT_CODE: i32 = 137;
 
 /// The reason a container is waiting, as reported in its status.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,7 +116,7 @@ pub struct Memory {
     pub busy: BTreeSet<Key>,
     /// The sandbox stops and the teardown that have succeeded.
     pub done: BTreeSet<Key>,
-    /// When retries and volume refreshes are due.
+    /// When retries, volume refreshes and warnings are due.
     pub due: Schedule,
     /// Whether a plan has begun to stop the pod, which cannot be reversed.
     pub is_stopping: bool,
@@ -128,8 +128,6 @@ pub struct Memory {
     pub holds_claims: bool,
     /// Set if the agent decided to stop the pod.
     pub stopped: Option<Stop>,
-    /// When to warn that the containers have outlived the grace period of a stop request.
-    pub overdue_at: Option<Timestamp>,
     /// Whether the pod's files are retained until deletion.
     pub files: Files,
     /// The state of the pod's volumes.
@@ -159,6 +157,12 @@ impl Memory {
     /// Whether the container with this name is being started.
     pub fn is_starting(&self, name: &str) -> bool {
         self.busy.contains(&Key::Start(name.to_owned()))
+    }
+
+    /// Whether a container that runs must still count as starting, because its postStart hook has not returned.
+    pub fn awaits_hook(&self, container: &Container) -> bool {
+        let has_hook = container.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
+        has_hook && self.is_starting(&container.name)
     }
 
     /// Whether any container is being started.
@@ -205,12 +209,22 @@ impl Memory {
         }
         let annotations = stop.annotations.clone();
         let event = Event { annotations, ..Event::warning(&stop.reason, stop.message.clone()) };
-        self.overdue_at = stop
+        let overdue_at = stop
             .grace_s
             .and_then(|grace_s| u32::try_from(grace_s).ok())
             .map(|grace_s| clock::after(stop.not_before.unwrap_or(now), Stop::overdue_after(grace_s.into())));
+        self.due.set(Key::Overdue, overdue_at);
         self.stopped = Some(stop);
         Some(event)
+    }
+
+    /// Fails a pod that cannot run on this node, unless it is being stopped for another reason. Returns the
+    /// event to record.
+    pub fn reject(&mut self, reason: &str, why: &str) -> Option<Event> {
+        self.stopped.is_none().then(|| {
+            self.stopped = Some(Stop::new(reason, format!("Pod was rejected: {why}")));
+            Event::warning(reason, why)
+        })
     }
 
     /// Forgets removed containers and sandboxes, and corrects exits that the runtime cannot interpret.
@@ -238,7 +252,9 @@ impl Memory {
     /// Stores the decisions of a plan, other than its actions.
     pub fn remember(&mut self, plan: &Plan) {
         self.is_stopping |= plan.stopping;
-        self.overdue_at = self.overdue_at.filter(|_| !plan.is_overdue);
+        if plan.is_overdue {
+            self.due.clear(&Key::Overdue);
+        }
         self.stopped = self.stopped.take().or_else(|| plan.stop.clone());
         self.starts.values_mut().for_each(|starts| starts.waiting = None);
         for (name, waiting) in &plan.waiting {

@@ -9,6 +9,7 @@ mod action;
 mod memory;
 mod outcome;
 mod reason;
+mod resize;
 mod restart;
 mod start;
 mod stop;
@@ -18,12 +19,12 @@ use std::{collections::BTreeMap, time::Duration};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
-pub(super) use self::outcome::Outcome;
 pub use self::{
     action::{Action, Event, Key},
     memory::{Files, Memory, StartFailure, Starts, Stop, Volumes, Waiting},
     reason::Reason,
 };
+pub(super) use self::{memory::KILLED_EXIT_CODE, outcome::Outcome};
 use super::observed::{Observed, State};
 use crate::{limits, spec, sys::clock::after};
 

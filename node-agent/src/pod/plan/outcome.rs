@@ -96,7 +96,14 @@ impl Memory {
                 (limits::RUNTIME_RETRY, None)
             }
             Outcome::TornDown(Err(why)) => (limits::SETUP_RETRY, not_killed(chain(why))),
-            Outcome::Resized(_, Err(_)) | Outcome::OverAttachmentLimit(_) => (limits::SETUP_RETRY, None),
+            Outcome::Resized(_, Err(_)) => (limits::SETUP_RETRY, None),
+            Outcome::OverAttachmentLimit(volumes) => {
+                let volumes = volumes.join(" ");
+                let why = format!(
+                    "Node has reached its volume attachment limit, rejecting pod. unattached volumes=[{volumes}]"
+                );
+                (limits::SETUP_RETRY, self.reject("VolumeAttachmentLimitExceeded", &why))
+            }
             // Also wait after a success, because the watch reports the removal with a delay.
             Outcome::Deleted(_) => (limits::DELETE_RETRY, None),
             Outcome::Started(name, outcome) => {

@@ -26,7 +26,7 @@ pub(super) fn stop(context: Context<'_>, plan: &mut Plan) {
     for container in observed.running() {
         kill(context, plan, container, grace_s, format!("Stopping container {}", container.name));
     }
-    match memory.overdue_at.filter(|_| observed.running().next().is_some()) {
+    match memory.due.at(&Key::Overdue).filter(|_| observed.running().next().is_some()) {
         Some(at) if at > context.now => plan.wake_at(at),
         Some(_) => {
             let message = "Container runtime did not kill the pod within specified grace period.";

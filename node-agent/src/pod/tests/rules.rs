@@ -12,6 +12,7 @@ use crate::{
     pod::{
         observed::{Container, Observed, Sandbox, State},
         plan::{Action, Context, Key, Memory, Outcome, Plan, Reason, Stop, plan},
+        resize::Obstacle,
         start::Failure,
     },
     sys::clock::after,
@@ -280,5 +281,20 @@ fn the_files_of_running_containers_are_refreshed_while_a_volume_hangs() {
         memory.begin(&Action::MountVolumes, &pod, &observed, NOW);
         let plan = plan(Context { pod: &pod, observed: &observed, memory: &memory, last, now: at(now_s) });
         assert_eq!(names(&plan).concat(), expected, "{instances} {now_s}");
+    }
+}
+
+#[test]
+fn a_pending_resize_is_reported_once_for_each_obstacle_and_generation() {
+    let (mut pod, mut memory) = (pod_of("Always", "a"), ready());
+    for (generation, obstacle, expected) in [
+        (1, Obstacle::Deferred, Some("ResizeDeferred")),
+        (1, Obstacle::Deferred, None),
+        (2, Obstacle::Deferred, Some("ResizeDeferred")),
+        (2, Obstacle::Infeasible, Some("ResizeInfeasible")),
+    ] {
+        pod.metadata.generation = Some(generation);
+        let event = memory.defer_resize(&pod, obstacle, String::new());
+        assert_eq!(event.map(|event| event.reason).as_deref(), expected);
     }
 }

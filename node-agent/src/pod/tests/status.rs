@@ -10,7 +10,7 @@ use super::{
 use crate::pod::{
     observed::{Observed, State},
     plan::{Context, Key, Memory, Stop, plan},
-    resize::Pending,
+    resize::{Obstacle, Pending},
     status,
 };
 
@@ -150,7 +150,7 @@ fn resize_conditions_keep_their_generations_and_end_with_the_pod() {
     pod.metadata.generation = Some(3);
     memory.resize.pod_limits_due = true;
     memory.resize.pending =
-        Some(Pending { reason: "Infeasible", message: String::new(), generation: Some(3) });
+        Some(Pending { reason: Obstacle::Infeasible, message: String::new(), generation: Some(3) });
     let earlier = "2020-01-01T00:00:00Z";
     let last = json!({"conditions": [
         {"type": "PodResizeInProgress", "status": "True", "observedGeneration": 2},

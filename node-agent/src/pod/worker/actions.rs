@@ -141,14 +141,12 @@ impl Worker {
         let event = self.memory.record(key, &outcome, self.shared.clock.now());
         self.emit(event);
         match outcome {
-            Outcome::OverAttachmentLimit(volumes) => {
-                let volumes = volumes.join(" ");
-                let why = format!(
-                    "Node has reached its volume attachment limit, rejecting pod. unattached volumes=[{volumes}]"
-                );
-                self.reject("VolumeAttachmentLimitExceeded", &why);
+            Outcome::Resized(applied, outcome) => {
+                self.record.applied.extend(applied);
+                let event = self.memory.conclude_resize(&self.pod, &mut self.record, outcome);
+                self.save();
+                self.emit(event);
             }
-            Outcome::Resized(applied, outcome) => self.on_resize_result(applied, outcome),
             Outcome::Started(name, outcome) => {
                 self.tasks.pulls.remove(&name);
                 if let Err(start::Failure { reason, message, .. }) = outcome {

@@ -15,7 +15,7 @@ use crate::{
         fit,
         plan::{Key, Stop},
         preemption::Victims,
-        resize::{self, Applied, Pending},
+        resize::Obstacle,
     },
     spec,
     sys::clock::after,
@@ -166,7 +166,10 @@ impl Worker {
                 self.admission = Admission::Preempting;
                 self.expect_end_of(victims);
             }
-            Err(rejection) => self.reject(&rejection.reason(), &rejection.to_string()),
+            Err(rejection) => {
+                let event = self.memory.reject(&rejection.reason(), &rejection.to_string());
+                self.emit(event);
+            }
         }
     }
 
@@ -198,42 +201,27 @@ impl Worker {
         })
     }
 
-    /// Fails a pod that cannot run on this node, unless it is being stopped for another reason.
-    pub(super) fn reject(&mut self, reason: &str, why: &str) {
-        if self.memory.stopped.is_none() {
-            self.events().warning(reason, why);
-            self.memory.stopped = Some(Stop::new(reason, format!("Pod was rejected: {why}")));
-        }
-    }
-
     /// Allocates the pod's desired resources if they fit. Otherwise keeps the current allocation.
     pub(super) fn grant(&mut self) {
-        let wanted = Grant::wanted(&self.wanted);
         let is_due = self.admission == Admission::Decided
             && self.memory.stopped.is_none()
             && self.shared.allocations.holds(&self.uid);
-        if wanted == self.record.grant || !is_due {
+        if !is_due || Grant::wanted(&self.wanted) == self.record.grant {
             if self.memory.resize.pending.take().is_some() {
                 self.shared.allocations.withdraw_resize(&self.uid, &self.pod);
             }
         } else if !self.shared.cpus.allows_resize(&self.pod, &self.wanted) {
             self.shared.allocations.withdraw_resize(&self.uid, &self.pod);
             let why = "Resize is infeasible for Guaranteed Pods alongside CPU Manager policy \"static\"";
-            self.defer("Infeasible", why.to_owned());
+            self.defer(Obstacle::Infeasible, why.to_owned());
         } else if let Err(rejection) = self.reserve_resize() {
-            self.defer("Deferred", rejection.to_string());
+            self.defer(Obstacle::Deferred, rejection.to_string());
         } else if self.awaits_preempted() {
-            self.defer("Deferred", "Waiting for preempted pods to terminate".to_owned());
+            self.defer(Obstacle::Deferred, "Waiting for preempted pods to terminate".to_owned());
         } else {
-            self.record.grant = wanted;
-            self.record.pod_limits_due = true;
+            let event = self.memory.allocate_resize(&self.wanted, &mut self.record);
             self.save();
-            self.memory.due.clear(&Key::Resize);
-            let pod_level = self.memory.resize.pod_level.take();
-            self.memory.resize =
-                resize::Memory { pod_level, pod_limits_due: true, ..resize::Memory::default() };
-            let text = resize::summary(&self.wanted, "started", None);
-            self.events().normal("ResizeStarted", text);
+            self.emit([event]);
         }
         let before = Arc::clone(&self.pod);
         self.pod = self.effective_pod();
@@ -257,42 +245,15 @@ impl Worker {
         host_paths::localize(&self.shared.options, self.record.grant.apply(&self.wanted))
     }
 
-    fn defer(&mut self, reason: &'static str, message: String) {
-        let pending = Pending { reason, message, generation: self.wanted.metadata.generation };
-        let before = self.memory.resize.pending.replace(pending.clone());
-        if before.is_none_or(|before| (before.reason, before.generation) != (reason, pending.generation)) {
-            let text = resize::summary(&self.wanted, reason, Some(&pending.message));
-            self.events().warning(&format!("Resize{reason}"), text);
-        }
+    fn defer(&mut self, reason: Obstacle, message: String) {
+        let event = self.memory.defer_resize(&self.wanted, reason, message);
+        self.emit(event);
     }
 
     pub(super) fn save(&self) {
         if let Err(e) = self.shared.host.save_record(&self.shared.options, &self.uid, &self.record) {
             // Without a checkpoint, a restarted agent treats the spec as the allocation.
             warn!(pod = spec::full_name(&self.pod), error = %e, "a pod's resources could not be checkpointed");
-        }
-    }
-
-    pub(super) fn on_resize_result(&mut self, applied: Applied, outcome: Result<(), resize::Error>) {
-        self.record.applied.extend(applied);
-        match outcome {
-            Ok(()) => {
-                self.record.pod_limits_due = self.memory.resize.pod_limits_due;
-                self.memory.resize.pod_level = self.record.applied.get(POD_LEVEL).cloned();
-                self.save();
-                self.memory.resize.error = None;
-                self.events().normal("ResizeCompleted", resize::summary(&self.pod, "completed", None));
-            }
-            Err(error) => {
-                self.save();
-                let why = client::error::chain(&error);
-                self.memory.resize.pod_limits_due = self.record.pod_limits_due;
-                if self.memory.resize.error.as_ref() != Some(&why) {
-                    let text = resize::summary(&self.pod, "error", Some(&why));
-                    self.events().warning("ResizeError", text);
-                }
-                self.memory.resize.error = Some(why);
-            }
         }
     }
 }

@@ -34,9 +34,7 @@ impl Worker {
             } else {
                 self.probes.health(&container.id, &spec)
             };
-            // A container is not considered started until its postStart hook completes.
-            let has_hook = spec.lifecycle.as_ref().is_some_and(|hooks| hooks.post_start.is_some());
-            health.started &= !(has_hook && self.memory.is_starting(&container.name));
+            health.started &= !self.memory.awaits_hook(&spec);
             self.memory.health.insert(container.id.clone(), health);
         }
     }
