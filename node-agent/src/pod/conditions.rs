@@ -37,7 +37,7 @@ impl Verdict {
 }
 
 /// Computes the conditions for an otherwise complete status.
-pub fn of(context: Context<'_>, plan: &Plan, status: &PodStatus, last: &PodStatus) -> Vec<PodCondition> {
+pub fn of(context: Context<'_>, plan: &Plan, status: &PodStatus) -> Vec<PodCondition> {
     let pod = context.pod;
     let containers_ready = containers_ready(pod, status);
     let ready = match &context.memory.stopped {
@@ -48,22 +48,22 @@ pub fn of(context: Context<'_>, plan: &Plan, status: &PodStatus, last: &PodStatu
         _ => ready(pod, &containers_ready),
     };
     let verdicts =
-        [sandbox(context), initialized(pod, status, last), ready, containers_ready, Verdict::yes()];
-    let condition = |(r#type, verdict): (&str, Verdict)| condition(context, r#type, verdict, last);
+        [sandbox(context), initialized(pod, status, context.last), ready, containers_ready, Verdict::yes()];
+    let condition = |(r#type, verdict): (&str, Verdict)| condition(context, r#type, verdict);
     let transient = TRANSIENT.into_iter().chain([DISRUPTED]).zip(transient(context, plan, status));
     let transient = transient.filter_map(|(r#type, verdict)| Some((r#type, verdict?)));
     let restarting = spec::may_restart_all(pod).then(|| (RESTARTING, restarting(plan, status)));
     let mut all: Vec<PodCondition> =
         OWNED.into_iter().zip(verdicts).chain(transient).chain(restarting).map(condition).collect();
     for resize in all.iter_mut().filter(|c| TRANSIENT.contains(&c.type_.as_str())) {
-        date_resize(context, resize, last);
+        date_resize(context, resize);
     }
     all
 }
 
 /// Sets the generation and the times of a resize condition.
-fn date_resize(context: Context<'_>, resize: &mut PodCondition, last: &PodStatus) {
-    let before = last.conditions.iter().flatten().find(|c| c.type_ == resize.type_);
+fn date_resize(context: Context<'_>, resize: &mut PodCondition) {
+    let before = context.last.conditions.iter().flatten().find(|c| c.type_ == resize.type_);
     match (&context.memory.resize.pending, before) {
         // Report the pod generation that first requested the resize, even if later generations request the
         // same resources.
@@ -128,9 +128,9 @@ pub(super) fn is_initialized(status: &PodStatus) -> bool {
     status.conditions.iter().flatten().any(|c| c.type_ == "Initialized" && c.status == "True")
 }
 
-fn condition(context: Context<'_>, r#type: &str, verdict: Verdict, last: &PodStatus) -> PodCondition {
+fn condition(context: Context<'_>, r#type: &str, verdict: Verdict) -> PodCondition {
     let status = if verdict.holds { "True" } else { "False" };
-    let before = last.conditions.iter().flatten().find(|c| c.type_ == r#type);
+    let before = context.last.conditions.iter().flatten().find(|c| c.type_ == r#type);
     let since = before.filter(|c| c.status == status).and_then(|c| c.last_transition_time.clone());
     PodCondition {
         type_: r#type.to_owned(),

@@ -125,10 +125,7 @@ impl Start {
             && failure.reason != Reason::Canceled
         {
             let text = match failure.reason {
-                reason if reason.is_pull_error() => format!("Error: {reason}"),
-                Reason::ImageInspectError | Reason::ErrImageNeverPull | Reason::InvalidImageName => {
-                    format!("Error: {}", failure.reason)
-                }
+                reason if reason.is_image_error() => format!("Error: {reason}"),
                 _ => format!("Error: {}", failure.message),
             };
             if failure.reason != Reason::PostStartHookError {

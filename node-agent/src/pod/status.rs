@@ -33,9 +33,9 @@ pub struct Node {
     pub runtime: String,
 }
 
-/// Computes the status. `last` is the previously reported status, possibly from before an agent restart.
-pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus) -> PodStatus {
-    let pod = context.pod;
+/// Computes the status.
+pub fn generate(context: Context<'_>, plan: &Plan, node: &Node) -> PodStatus {
+    let Context { pod, last, .. } = context;
     let (mut init, mut regular) =
         (Vec::with_capacity(spec::init(pod).len()), Vec::with_capacity(spec::regular(pod).len()));
     for (role, c) in spec::containers(pod) {
@@ -47,13 +47,13 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
         let before = known.iter().flatten().find(|s| s.name == c.name);
         rows.push(container(context, plan, node, role, c, before));
     }
-    let mut ephemeral = ephemeral(context, plan, node, last);
+    let mut ephemeral = ephemeral(context, plan, node);
     let stop = context.memory.stopped.as_ref().or(plan.stop.as_ref());
     // A rejected pod has no container statuses, not even waiting ones.
     let is_refused = (stop.is_some() || has_ended(last))
         && context.observed.containers.is_empty()
         && last.container_statuses.is_none();
-    let phase = current_phase(context, plan, &init, &regular, last);
+    let phase = current_phase(context, plan, &init, &regular);
     if phase.is_terminal() {
         terminate_waiting(pod, last, &mut init, &mut regular);
     }
@@ -72,7 +72,7 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
         phase: Some(phase.as_str().to_owned()),
         qos_class: Some(resources::qos(pod).as_str().to_owned()),
         allocated_resources: totals.requests.clone().filter(|_| !is_refused),
-        resources: (!is_refused).then(|| applied(context, plan, last, totals)),
+        resources: (!is_refused).then(|| applied(context, plan, totals)),
         observed_generation: pod.metadata.generation,
         start_time: last.start_time.clone().or_else(|| Some(whole_seconds(context.now))),
         host_ip: node.ips.first().cloned(),
@@ -87,8 +87,8 @@ pub fn generate(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus
         status.reason = stop.map(|s| s.reason.clone()).or_else(|| earlier?.reason.clone());
         status.message = stop.map(|s| s.message.clone()).or_else(|| earlier?.message.clone());
     }
-    addresses(context, plan, node, last, &mut status);
-    status.conditions = Some(conditions::of(context, plan, &status, last));
+    addresses(context, plan, node, &mut status);
+    status.conditions = Some(conditions::of(context, plan, &status));
     // The messages of the conditions use the order of the spec, so sort last.
     for rows in status.container_statuses.iter_mut().chain(&mut status.ephemeral_container_statuses) {
         rows.sort_by(|a, b| a.name.cmp(&b.name));
@@ -108,9 +108,8 @@ fn current_phase(
     plan: &Plan,
     init: &[ContainerStatus],
     regular: &[ContainerStatus],
-    last: &PodStatus,
 ) -> Phase {
-    let Context { pod, observed, memory, .. } = context;
+    let Context { pod, observed, memory, last, .. } = context;
     let is_in_sandbox = |c: &ContainerSpec| {
         observed.sandboxes.first().is_some_and(|s| observed.newest_in(&s.id, &c.name).is_some())
     };
@@ -181,13 +180,8 @@ pub(super) fn may_still_run(Context { observed, memory, .. }: Context<'_>) -> bo
 }
 
 /// Returns the resources that apply to the pod as a whole, given the totals of its allocation.
-fn applied(
-    context: Context<'_>,
-    plan: &Plan,
-    last: &PodStatus,
-    totals: ResourceRequirements,
-) -> ResourceRequirements {
-    let before_resize = || last.resources.clone().filter(|_| plan.resizing);
+fn applied(context: Context<'_>, plan: &Plan, totals: ResourceRequirements) -> ResourceRequirements {
+    let before_resize = || context.last.resources.clone().filter(|_| plan.resizing);
     context.memory.resize.pod_level.clone().or_else(before_resize).unwrap_or(totals)
 }
 
@@ -200,16 +194,16 @@ pub fn one_per_family(mut ips: Vec<String>, primary: Option<&str>) -> Vec<String
 }
 
 /// Returns the statuses of ephemeral containers, which are never ready.
-fn ephemeral(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus) -> Vec<ContainerStatus> {
+fn ephemeral(context: Context<'_>, plan: &Plan, node: &Node) -> Vec<ContainerStatus> {
     let row = |c: &ContainerSpec| {
-        let before = last.ephemeral_container_statuses.iter().flatten().find(|s| s.name == c.name);
+        let before = context.last.ephemeral_container_statuses.iter().flatten().find(|s| s.name == c.name);
         let status = container(context, plan, node, Role::Ephemeral, c, before);
         ContainerStatus { ready: false, started: None, ..status }
     };
     spec::ephemeral(context.pod).iter().map(row).collect()
 }
 
-fn addresses(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus, status: &mut PodStatus) {
+fn addresses(context: Context<'_>, plan: &Plan, node: &Node, status: &mut PodStatus) {
     let ips = if spec::host_network(context.pod) {
         node.ips.clone()
     } else {
@@ -219,8 +213,8 @@ fn addresses(context: Context<'_>, plan: &Plan, node: &Node, last: &PodStatus, s
         status.pod_ip = ips.first().cloned();
         status.pod_ips = Some(ips.into_iter().map(|ip| PodIP { ip }).collect());
     } else if plan.stopping || has_ended(status) {
-        status.pod_ip.clone_from(&last.pod_ip);
-        status.pod_ips.clone_from(&last.pod_ips);
+        status.pod_ip.clone_from(&context.last.pod_ip);
+        status.pod_ips.clone_from(&context.last.pod_ips);
     }
 }
 

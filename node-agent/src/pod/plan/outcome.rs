@@ -134,7 +134,7 @@ impl Memory {
         let key = Key::Start(name.to_owned());
         match failure {
             Some(failure) if failure.reason == Reason::Canceled => return,
-            Some(failure) if failure.reason.step() == Step::Image => {
+            Some(failure) if failure.reason.is_image_error() => {
                 self.due.fail(key, limits::RESTART_BACKOFF, now);
             }
             // Only consecutive failures to get the image lengthen the delay.

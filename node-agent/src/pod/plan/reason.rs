@@ -45,6 +45,11 @@ impl Reason {
         matches!(self, Self::ErrImagePull | Self::RegistryUnavailable | Self::SignatureValidationFailed)
     }
 
+    /// Whether the container has no image, for any reason.
+    pub(in crate::pod) fn is_image_error(self) -> bool {
+        self.step() == Step::Image
+    }
+
     pub(super) fn step(self) -> Step {
         match self {
             Self::InvalidImageName

@@ -250,7 +250,7 @@ fn an_evicted_pod_fails_only_when_no_container_can_start() {
     let pod = two_containers("Always");
     let phase = |observed: &Observed, memory: &Memory| {
         let context = Context { pod: &pod, observed, memory, last: spec::status(&pod), now: NOW };
-        status::generate(context, &plan(context), &status::Node::default(), spec::status(&pod)).phase.unwrap()
+        status::generate(context, &plan(context), &status::Node::default()).phase.unwrap()
     };
     let mut observed = Observed { sandboxes: vec![sandbox(true)], containers: vec![] };
     let mut memory = Memory { stopped: Some(Stop::new("Evicted", "low on memory")), ..ready() };
@@ -289,7 +289,7 @@ fn a_pod_is_terminal_only_after_all_of_its_containers_have_exited() {
                 now: NOW,
             };
             let node = status::Node::default();
-            status::generate(context, &plan(context), &node, spec::status(&pod)).phase.unwrap()
+            status::generate(context, &plan(context), &node).phase.unwrap()
         });
         assert_eq!(phases, expected, "{last} {exited:?}");
     }

@@ -17,7 +17,7 @@ use crate::pod::{
 fn generate(pod: &Pod, observed: &Observed, memory: &Memory, last: &Value) -> Value {
     let last: &PodStatus = &serde_json::from_value(last.clone()).unwrap();
     let context = Context { pod, observed, memory, last, now: NOW };
-    json!(status::generate(context, &plan(context), &status::Node::default(), last))
+    json!(status::generate(context, &plan(context), &status::Node::default()))
 }
 
 fn first(pod: &Pod, instances: &str) -> Value {

@@ -361,7 +361,7 @@ impl Worker {
         let ips = self.shared.host_ips();
         let node = status::Node { ips, runtime: self.shared.node.read().runtime.clone() };
         let context = Context { pod: &self.pod, observed, memory: &self.memory, last: &self.last, now };
-        let mut status = status::generate(context, plan, &node, &self.last);
+        let mut status = status::generate(context, plan, &node);
         self.add_device_health(&mut status);
         if spec::has_ended(&status) && !status::may_still_run(context) {
             // Release the pod's resources before the scheduler sees its terminal phase, so that the next pod
