@@ -72,6 +72,10 @@ pub const STOP_OVERDUE_MIN: Duration = Duration::from_secs(10);
 pub const ADMISSION_RECHECK: Duration = Duration::from_secs(10);
 /// Minimum seconds between the stop signal and SIGKILL, as upstream.
 pub const SIGNAL_GRACE_S_MIN: i64 = 2;
+/// How often the processes that remain in a stopped pod's cgroup are killed, as upstream.
+pub const CGROUP_KILL_ATTEMPTS: u32 = 5;
+/// The time that those processes get to exit after each attempt. It is short, because it blocks a thread.
+pub const CGROUP_KILL_PAUSE: Duration = Duration::from_millis(5);
 /// Backoff for volume setup, resizes and teardown.
 pub const SETUP_RETRY: Policy = Policy::exact(Duration::from_millis(500), Duration::from_secs(60));
 /// The interval at which a running pod's generated files are refreshed while the setup of another volume hangs.

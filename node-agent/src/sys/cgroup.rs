@@ -6,6 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::limits;
+
 /// Where cgroups are mounted.
 pub const MOUNT: &str = "/sys/fs/cgroup";
 
@@ -65,7 +69,7 @@ pub fn limit(mount: &Path, group: &str, limits: &Limits) -> io::Result<()> {
     write("memory", ("memory.limit_in_bytes", bytes.to_string()), ("memory.max", bytes.to_string()))
 }
 
-/// Removes a cgroup and its descendants from all hierarchies, except those that have processes.
+/// Removes a cgroup and its descendants from all hierarchies, and kills the processes that remain in them.
 pub fn remove(mount: &Path, group: &str) {
     let (unified, is_v2) = directory(mount, "", group);
     if is_v2 {
@@ -81,7 +85,21 @@ fn remove_tree(directory: &Path) {
     for child in entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
         remove_tree(&child.path());
     }
-    let _ = fs::remove_dir(directory);
+    // A killed process needs a moment to exit, and may have forked meanwhile.
+    for _ in 0..limits::CGROUP_KILL_ATTEMPTS {
+        if fs::remove_dir(directory).is_ok() || !kill_processes(directory) {
+            return;
+        }
+        std::thread::sleep(limits::CGROUP_KILL_PAUSE);
+    }
+}
+
+/// Kills the processes of one cgroup, and returns whether it had any.
+fn kill_processes(directory: &Path) -> bool {
+    let listed = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
+    // A process in another PID namespace is listed as 0, which is not a valid `Pid`.
+    let pids = listed.lines().filter_map(|line| Pid::from_raw(line.parse().ok()?));
+    pids.filter(|pid| kill_process(*pid, Signal::KILL).is_ok()).count() > 0
 }
 
 /// Returns a cgroup's memory usage in bytes, excluding page cache.
@@ -154,5 +172,15 @@ mod tests {
             remove(mount.path(), "/a/pod");
             assert!(!empty.exists());
         }
+    }
+
+    #[test]
+    fn a_process_that_remains_in_a_removed_cgroup_is_killed() {
+        let mount = tempfile::tempdir().unwrap();
+        let mut child = std::process::Command::new("sleep").arg("5").spawn().unwrap();
+        fs::create_dir_all(mount.path().join("pids/pod/left")).unwrap();
+        fs::write(mount.path().join("pids/pod/left/cgroup.procs"), format!("0\n{}\n", child.id())).unwrap();
+        remove(mount.path(), "/pod");
+        assert!(!child.wait().unwrap().success());
     }
 }

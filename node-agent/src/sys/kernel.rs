@@ -53,7 +53,7 @@ pub trait Kernel: Send + Sync + 'static {
     fn mounts_below(&self, path: &Path) -> io::Result<Vec<PathBuf>>;
     /// Sets the limits of a cgroup, if it exists.
     fn limit_cgroup(&self, group: &str, limits: cgroup::Limits) -> io::Result<()>;
-    /// Removes a cgroup and its descendants, except those that have processes.
+    /// Removes a cgroup and its descendants, and kills the processes that remain in them.
     fn remove_cgroup(&self, group: &str);
 }
 
