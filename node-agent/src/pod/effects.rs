@@ -13,8 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
-    cgroup, dns, error::TearDownError, hosts, plan::Outcome, qos_cgroups, sandbox as sandbox_config,
-    security, start,
+    cgroup, dns, error::TearDownError, hosts, plan::Outcome, sandbox as sandbox_config, security, start,
 };
 use crate::{
     budget::Budget,
@@ -179,10 +178,6 @@ async fn create_sandbox(shared: &Shared, pod: &Pod, attempt: u32) -> cri::Result
     let (own, overhead) = crate::resources::split_overhead(pod);
     (linux.resources, linux.overhead) = (Some(cgroup::of_pod(shared, &own)), overhead);
     shared.runtime.run_sandbox(config, &handler).await?;
-    if let Err(error) = cgroup::limit_pod(shared, pod, &cgroup::of_pod(shared, pod)) {
-        warn!(pod = spec::full_name(pod), %error, "the limits of a pod's cgroup could not be set");
-    }
-    qos_cgroups::apply(shared);
     Ok(())
 }
 

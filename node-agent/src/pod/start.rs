@@ -14,6 +14,7 @@ use client::error::chain;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
+use tracing::warn;
 
 use super::{
     ConfigError, cgroup, dns,
@@ -21,7 +22,7 @@ use super::{
     hook, hosts,
     kill::Kill,
     plan::Reason,
-    sandbox,
+    qos_cgroups, sandbox,
     security::{self, ImageUser},
 };
 use crate::{
@@ -86,6 +87,8 @@ pub struct Start {
     pub sandbox_id: String,
     /// How many sandboxes the pod had before this one.
     pub sandbox_attempt: u32,
+    /// Whether the sandbox has no container yet.
+    pub is_first: bool,
     /// The pod's addresses.
     pub pod_ips: Vec<String>,
     /// The restart count of the new instance.
@@ -119,6 +122,9 @@ impl Start {
     /// Starts the container and records events.
     pub async fn run(self) -> Result<(), Failure> {
         let events = self.shared.events(&self.pod);
+        if self.is_first {
+            self.limit_pod();
+        }
         let outcome = Box::pin(self.steps(&events)).await;
         self.report_missing_pull_secrets(&events);
         if let Err(failure) = &outcome
@@ -133,6 +139,16 @@ impl Start {
             }
         }
         outcome
+    }
+
+    /// Limits the cgroups that the runtime has created with the sandbox. The action that created it may have
+    /// been interrupted, so this is done before the first container starts.
+    fn limit_pod(&self) {
+        let Self { shared, pod, .. } = self;
+        if let Err(error) = cgroup::limit_pod(shared, pod, &cgroup::of_pod(shared, pod)) {
+            warn!(pod = spec::full_name(pod), %error, "the limits of a pod's cgroup could not be set");
+        }
+        qos_cgroups::apply(shared);
     }
 
     async fn steps(&self, events: &Events) -> Result<(), Failure> {

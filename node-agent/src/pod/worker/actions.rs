@@ -71,6 +71,7 @@ impl Worker {
                     hold: self.hold(),
                     pod,
                     name: name.clone(),
+                    is_first: observed.containers.iter().all(|c| c.sandbox_id != sandbox_id),
                     sandbox_id,
                     sandbox_attempt: attempt,
                     pod_ips: self.pod_ips(observed),
