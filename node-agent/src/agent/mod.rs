@@ -108,7 +108,7 @@ impl Agent {
         clock: Clock,
     ) -> Result<Self, Error> {
         options.validate()?;
-        let cpus = Cpus::load(&options, Topology(Vec::new()))?;
+        let cpus = Cpus::load(&options, Topology::new(Vec::new()))?;
         let agent = Self::with(options, objects, runtime, Arc::new(kernel::Fake::default()), cpus);
         Ok(Self { host, is_simulated: true, clock, ..agent })
     }

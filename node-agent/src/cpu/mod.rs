@@ -227,7 +227,7 @@ mod tests {
     fn load(dir: &tempfile::TempDir, cpu_manager_policy: Policy, reserved: &str) -> Result<Cpus, Error> {
         let (root_dir, reserved_system_cpus) = (dir.path().to_owned(), reserved.to_owned());
         let options = Options { root_dir, cpu_manager_policy, reserved_system_cpus, ..Options::default() };
-        Cpus::load(&options, Topology(vec![(0..6).map(|cpu| [cpu].into()).collect()]))
+        Cpus::load(&options, Topology::new(vec![(0..6).map(|cpu| [cpu].into()).collect()]))
     }
 
     #[test]
@@ -270,7 +270,7 @@ mod tests {
         assert_eq!(set::format(&load(&dir, Policy::Static, "").unwrap().allocatable()), "1-5");
         let system_reserved = [("cpu".to_owned(), "0".to_owned())].into();
         let options = Options { cpu_manager_policy: Policy::Static, system_reserved, ..Options::default() };
-        let unreserved = Cpus::load(&options, Topology(vec![vec![[0].into()]]));
+        let unreserved = Cpus::load(&options, Topology::new(vec![vec![[0].into()]]));
         assert!(unreserved.unwrap_err().to_string().contains("needs reservedSystemCPUs"));
         assert!(load(&dir, Policy::None, "5-6").unwrap_err().to_string().contains("not among the CPUs"));
         let allows = |policy, from, to| {
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn an_init_container_does_not_split_the_cores_of_later_containers() {
-        let machine = Topology(vec![(0..4).map(|cpu| [cpu, cpu + 4].into()).collect()]);
+        let machine = Topology::new(vec![(0..4).map(|cpu| [cpu, cpu + 4].into()).collect()]);
         let mut sidecar = container("side", "2");
         sidecar["restartPolicy"] = json!("Always");
         for (init, expected) in [
@@ -303,7 +303,7 @@ mod tests {
         let (root_dir, one) = (dir.path().to_owned(), pod(&[], &[container("one", "1")]));
         let options = Options { root_dir, cpu_manager_policy: Policy::Static, ..Options::default() };
         for (last, expected) in [(7, "7"), (3, "3")] {
-            let cpus = Cpus::load(&options, Topology(vec![vec![[0].into(), [last].into()]])).unwrap();
+            let cpus = Cpus::load(&options, Topology::new(vec![vec![[0].into(), [last].into()]])).unwrap();
             cpus.admit("a", &one).unwrap();
             assert_eq!(cpus.of_container("a", "one"), expected);
         }

@@ -1,24 +1,37 @@
 //! CPU topology.
 //!
-//! Groups CPUs by core and NUMA node, and selects CPUs for containers accordingly.
+//! Groups CPUs by core, socket and NUMA node, and selects CPUs for containers accordingly.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
 use super::set::{self, CpuSet};
 
-/// A machine's logical CPUs, grouped by NUMA node and then by core.
+/// A machine's logical CPUs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Topology(pub Vec<Vec<CpuSet>>);
+pub struct Topology {
+    /// The CPUs, grouped by NUMA node and then by core.
+    nodes: Vec<Vec<CpuSet>>,
+    /// The socket of each CPU, if it is known.
+    sockets: BTreeMap<u32, u32>,
+}
 
 impl Topology {
+    /// Creates a topology with one socket from the cores of each NUMA node.
+    pub fn new(nodes: Vec<Vec<CpuSet>>) -> Self {
+        Self { nodes, sockets: BTreeMap::new() }
+    }
+
     /// Reads the topology from sysfs. Falls back to one core per CPU and a single NUMA node.
     pub fn read() -> Self {
         let usable = usable(Path::new("/sys"));
         let mut nodes: BTreeMap<Option<String>, Vec<CpuSet>> = BTreeMap::new();
+        let mut sockets = BTreeMap::new();
         for cpu in &usable {
             let dir = Path::new("/sys/devices/system/cpu").join(format!("cpu{cpu}"));
             let siblings = list(&dir.join("topology/thread_siblings_list")).filter(|all| all.contains(cpu));
             let core = siblings.map_or_else(|| [*cpu].into(), |siblings| &siblings & &usable);
+            let socket = fs::read_to_string(dir.join("topology/physical_package_id")).unwrap_or_default();
+            sockets.extend(socket.trim().parse::<u32>().ok().map(|socket| (*cpu, socket)));
             let mut names = fs::read_dir(dir)
                 .into_iter()
                 .flatten()
@@ -28,30 +41,51 @@ impl Topology {
                 cores.push(core);
             }
         }
-        Self(nodes.into_values().collect())
+        Self { nodes: nodes.into_values().collect(), sockets }
     }
 
     /// All CPUs.
     pub fn cpus(&self) -> CpuSet {
-        self.0.iter().flatten().flatten().copied().collect()
+        self.nodes.iter().flatten().flatten().copied().collect()
     }
 
-    /// Selects `count` free CPUs from as few NUMA nodes as possible, preferring whole cores. Returns `None`
-    /// if too few are free.
+    /// Selects `count` free CPUs from as few NUMA nodes and sockets as possible, preferring whole cores.
+    /// Returns `None` if too few are free.
     pub fn take(&self, free: &CpuSet, count: usize) -> Option<CpuSet> {
-        let room = |cores: &[CpuSet]| cores.iter().flatten().filter(|cpu| free.contains(cpu)).count();
-        let mut nodes: Vec<&[CpuSet]> = self.0.iter().map(Vec::as_slice).collect();
-        nodes.sort_by_key(|cores| room(cores));
-        let mut taken = CpuSet::new();
-        while taken.len() < count {
-            let missing = count - taken.len();
-            // Use best fit, which leaves the NUMA nodes with more free CPUs for larger containers. If no NUMA
-            // node has enough, take all free CPUs from the one that has the most.
-            let at = nodes.iter().position(|cores| room(cores) >= missing).or(nodes.len().checked_sub(1))?;
-            taken.extend(take_from(nodes.remove(at), free, missing));
-        }
-        Some(taken)
+        let taken = best_fit(&self.nodes, free, count, |of_node, count| {
+            best_fit(&self.by_socket(of_node), free, count, |cores, count| take_from(cores, free, count))
+        });
+        (taken.len() == count).then_some(taken)
     }
+
+    fn by_socket(&self, cores: &[CpuSet]) -> Vec<Vec<CpuSet>> {
+        let mut groups: BTreeMap<Option<&u32>, Vec<CpuSet>> = BTreeMap::new();
+        for core in cores {
+            groups.entry(core.first().and_then(|cpu| self.sockets.get(cpu))).or_default().push(core.clone());
+        }
+        groups.into_values().collect()
+    }
+}
+
+/// Selects up to `count` CPUs from as few groups of cores as possible. `take` selects within a group.
+fn best_fit(
+    groups: &[Vec<CpuSet>],
+    free: &CpuSet,
+    count: usize,
+    take: impl Fn(&[CpuSet], usize) -> CpuSet,
+) -> CpuSet {
+    let room = |cores: &[CpuSet]| cores.iter().flatten().filter(|cpu| free.contains(cpu)).count();
+    let mut groups: Vec<&[CpuSet]> = groups.iter().map(Vec::as_slice).collect();
+    groups.sort_by_key(|cores| room(cores));
+    let mut taken = CpuSet::new();
+    while taken.len() < count && !groups.is_empty() {
+        let missing = count - taken.len();
+        // Leave the groups with more free CPUs for larger containers. If no group has enough, take all free
+        // CPUs from the one that has the most.
+        let at = groups.iter().position(|cores| room(cores) >= missing).unwrap_or(groups.len() - 1);
+        taken.extend(take(groups.remove(at), missing));
+    }
+    taken
 }
 
 /// Returns the number of CPUs of the node, given where sysfs is mounted. The agent's own affinity and quota
@@ -79,7 +113,7 @@ fn list(path: &Path) -> Option<CpuSet> {
     set::parse(&fs::read_to_string(path).ok()?).filter(|cpus| !cpus.is_empty())
 }
 
-/// Selects up to `count` CPUs from one NUMA node.
+/// Selects up to `count` CPUs from one socket of a NUMA node.
 fn take_from(cores: &[CpuSet], free: &CpuSet, count: usize) -> CpuSet {
     let mut taken = CpuSet::new();
     for core in cores.iter().filter(|core| core.is_subset(free)) {
@@ -103,7 +137,7 @@ mod tests {
     fn a_container_gets_whole_cores_of_one_node_where_it_can() {
         // Two NUMA nodes with two cores each. CPUs n and n + 4 are threads of the same core.
         let node = |cores: [u32; 2]| cores.map(|cpu| CpuSet::from([cpu, cpu + 4])).to_vec();
-        let machine = Topology(vec![node([0, 1]), node([2, 3])]);
+        let machine = Topology::new(vec![node([0, 1]), node([2, 3])]);
         for (free, count, expected) in [
             ("1-7", 1, Some("4")),
             ("1-7", 2, Some("1,5")),
@@ -119,10 +153,17 @@ mod tests {
     }
 
     #[test]
+    fn a_container_stays_on_one_socket_of_a_node() {
+        let nodes = vec![(0..6).map(|cpu| [cpu].into()).collect()];
+        let machine = Topology { nodes, sockets: (0..6).map(|cpu| (cpu, cpu / 3)).collect() };
+        assert_eq!(machine.take(&(1..6).collect(), 3), Some([3, 4, 5].into()));
+    }
+
+    #[test]
     fn each_cpu_of_this_machine_is_in_one_core() {
         let machine = Topology::read();
         assert!(!machine.cpus().is_empty());
-        assert_eq!(machine.0.iter().flatten().map(CpuSet::len).sum::<usize>(), machine.cpus().len());
+        assert_eq!(machine.nodes.iter().flatten().map(CpuSet::len).sum::<usize>(), machine.cpus().len());
     }
 
     #[test]

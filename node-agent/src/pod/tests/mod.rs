@@ -130,7 +130,7 @@ impl Node {
         let mut shared = Shared {
             devices: device::Plugins::load(&options).0,
             dra: dra::Drivers::load(&options),
-            cpus: Cpus::load(&options, Topology(Vec::new())).unwrap(),
+            cpus: Cpus::load(&options, Topology::new(Vec::new())).unwrap(),
             credential_providers: Providers::default(),
             options,
             runtime: self.runtime.clone() as Arc<dyn cri::Runtime>,
