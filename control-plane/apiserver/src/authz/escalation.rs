@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use api::{Status, meta, objects::Target};
 use async_trait::async_trait;
 use registry::outbound::WriteGuard;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     Authorizer,
@@ -49,26 +49,21 @@ struct Guard {
 #[async_trait]
 impl WriteGuard for Guard {
     async fn check(&self, before: Option<&Value>, after: &Value) -> Result<(), Status> {
+        if before.is_some_and(|before| is_garbage_collection(before, after)) {
+            return Ok(());
+        }
         match self.target.scope.resource.resource.as_str() {
             "roles" | "clusterroles" => self.check_role(before, after).await,
-            _ => self.check_binding(before, after).await,
+            _ => self.check_binding(after).await,
         }
     }
 }
 
 impl Guard {
     async fn check_role(&self, before: Option<&Value>, after: &Value) -> Result<(), Status> {
-        let same = |field: &str| before.is_some_and(|b| b[field] == after[field]);
-        // A label change can also escalate privileges, because aggregated ClusterRoles select other roles by
-        // label.
-        let labels = |object: &Value| object.pointer("/metadata/labels").cloned();
-        let same_labels = before.is_some_and(|before| labels(before) == labels(after));
-        if same("rules") && same("aggregationRule") && same_labels {
-            return Ok(());
-        }
+        // The name comes from the URL, so a permission with `resourceNames` does not cover a POST.
+        let attributes = Attributes { version: "*".into(), ..Attributes::of("escalate", &self.target) };
         let name = meta::name(after);
-        let mut attributes = Attributes::of("escalate", &self.target);
-        attributes.name = name.to_owned();
         if self.authorizer.authorize(&self.requester, &attributes).await.is_allowed() {
             return Ok(());
         }
@@ -86,19 +81,14 @@ impl Guard {
         self.require_held(name, &rules)
     }
 
-    async fn check_binding(&self, before: Option<&Value>, after: &Value) -> Result<(), Status> {
-        if before.is_some_and(|b| {
-            b.get("roleRef") == after.get("roleRef") && b.get("subjects") == after.get("subjects")
-        }) {
-            return Ok(());
-        }
+    async fn check_binding(&self, after: &Value) -> Result<(), Status> {
         let reference: RoleRef = api::json::from_value(after.get("roleRef").cloned().unwrap_or_default())
             .map_err(|e| Status::bad_request(format!("the roleRef cannot be read: {e}")))?;
         let namespace = &self.target.scope.namespace;
         let attributes = Attributes {
             verb: "bind".into(),
             group: GROUP.into(),
-            version: "v1".into(),
+            version: "*".into(),
             resource: if reference.kind == "Role" { "roles".into() } else { "clusterroles".into() },
             namespace: namespace.clone(),
             name: reference.name.clone(),
@@ -154,7 +144,19 @@ impl Guard {
     }
 }
 
-fn wildcard_rules() -> Vec<Rule> {
+/// Whether a write changes at most owner references and finalizers. Other metadata can grant permissions:
+/// labels select roles for aggregation, and an annotation stops the reconciliation of a default role.
+fn is_garbage_collection(before: &Value, after: &Value) -> bool {
+    let is_same = |pointer: &str| {
+        let is_set = |value: &&Value| ![Value::Null, json!([]), json!({})].contains(value);
+        before.pointer(pointer).filter(is_set) == after.pointer(pointer).filter(is_set)
+    };
+    ["/rules", "/aggregationRule", "/roleRef", "/subjects", "/metadata/labels", "/metadata/annotations"]
+        .into_iter()
+        .all(is_same)
+}
+
+pub(super) fn wildcard_rules() -> Vec<Rule> {
     let all = || vec!["*".to_owned()];
     vec![
         Rule { verbs: all(), api_groups: all(), resources: all(), ..Rule::default() },
@@ -234,8 +236,6 @@ fn resource_covers(have: &[String], wanted: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn rule(value: Value) -> Rule {

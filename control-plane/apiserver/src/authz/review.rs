@@ -10,7 +10,7 @@ use api::{
 use registry::Caller;
 use serde_json::{Value, json};
 
-use super::{Authorizer, Decision, rbac::Rule};
+use super::{Authorizer, Decision, escalation::wildcard_rules, rbac::Rule};
 use crate::{
     authn::{Identity, MASTERS, review::strings},
     request::Attributes,
@@ -223,12 +223,4 @@ pub fn rules(authorizer: &Authorizer, requester: &Identity, mut body: Value) -> 
         "incomplete": requester.node().is_some() || !authorizer.is_rbac_only(),
     });
     Ok(body)
-}
-
-fn wildcard_rules() -> [Rule; 2] {
-    let all = || vec!["*".to_owned()];
-    [
-        Rule { verbs: all(), api_groups: all(), resources: all(), ..Rule::default() },
-        Rule { verbs: all(), non_resource_urls: all(), ..Rule::default() },
-    ]
 }

@@ -70,9 +70,23 @@ async fn changing_an_aggregated_role_requires_all_permissions() {
     for (patch, code) in [
         (json!({"aggregationRule": null, "rules": null}), 403),
         (json!({"metadata": {"labels": {"c": "d"}}}), 403),
+        (json!({"metadata": {"annotations": {"c": "d"}}}), 403),
         (json!({"metadata": {"finalizers": ["example.com/keep"]}}), 200),
     ] {
         let response = pat.merge(&format!("{ROLES}/aggregated"), patch.to_string()).await;
         assert_eq!(response.code, code, "{patch}: {}", response.message());
     }
+}
+
+#[tokio::test]
+async fn only_the_url_names_the_role_that_may_escalate() {
+    let cluster = Cluster::start().await;
+    let rules = json!([{"apiGroups": [GROUP], "resources": ["clusterroles"], "verbs": ["create", "update"]},
+        {"apiGroups": [GROUP], "resources": ["clusterroles"], "verbs": ["escalate"], "resourceNames": ["r"]}]);
+    cluster.admin().await.grant("pat", &rules).await;
+    let (mut pat, mut wide) = (cluster.as_user("pat", &[]).await, role("r"));
+    wait_for("the binding to count", async || pat.post(ROLES, &role("empty")).await.code == 201).await;
+    wide["rules"] = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}]);
+    assert_eq!(pat.post(ROLES, &wide).await.code, 403);
+    assert_eq!(pat.put(&format!("{ROLES}/r"), &wide).await.code, 201);
 }
