@@ -152,7 +152,7 @@ pub struct WriteOptions {
     pub fence: Option<Fence>,
     /// Collects audit annotations from webhooks and policies.
     pub audit: AuditAnnotations,
-    /// Checks the final object of a create, update or patch before validating admission.
+    /// Checks the final object of a create, update or patch before it is validated.
     pub guard: Option<Arc<dyn WriteGuard>>,
 }
 

@@ -89,4 +89,6 @@ async fn only_the_url_names_the_role_that_may_escalate() {
     wide["rules"] = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}]);
     assert_eq!(pat.post(ROLES, &wide).await.code, 403);
     assert_eq!(pat.put(&format!("{ROLES}/r"), &wide).await.code, 201);
+    wide["metadata"] = json!({"name": "invalid", "labels": {"not a key": ""}});
+    assert_eq!(pat.post(ROLES, &wide).await.code, 403, "escalation is checked before validation");
 }

@@ -282,15 +282,20 @@ impl Write<'_> {
         Err(Status::invalid(&self.row.group, &self.row.kind, display_name(object), causes))
     }
 
-    /// Runs the request's guard and validating admission.
+    /// Runs the request's guard. As upstream, this precedes validation.
+    pub(super) async fn guard(&self, old: Option<&Value>, new: &Value) -> Result<(), Status> {
+        match &self.options.guard {
+            Some(guard) => guard.check(old, new).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Runs validating admission.
     pub(super) async fn admit_validating(
         &self,
         old: Option<&Value>,
         mutated: Mutated,
     ) -> Result<Admitted, Status> {
-        if let Some(guard) = &self.options.guard {
-            guard.check(old, mutated.object()).await?;
-        }
         let operation = if old.is_some() { Operation::Update } else { Operation::Create };
         admission::validate(&self.request(operation, old), mutated).await
     }

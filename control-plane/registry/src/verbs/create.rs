@@ -103,6 +103,7 @@ pub(super) async fn create_object(
         let target = Target { name: meta::name(mutated.object()).to_owned(), ..target.clone() };
         let write = Write { target: &target, ..write };
         write.prepare_create(mutated.object_mut());
+        write.guard(None, mutated.object()).await?;
         write.validate(None, &mut mutated)?;
         if has_version {
             write.admit_validating(None, mutated).await?;
