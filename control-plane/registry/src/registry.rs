@@ -344,6 +344,17 @@ impl Registry {
         Some(cache.snapshot(self.core.storage.applied_revision()))
     }
 
+    /// Returns the revision of a resource's last change through any server. A watch of the resource is up to
+    /// date once it has delivered this revision.
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn last_change(&self, resource: &GroupVersionResource) -> Result<i64, Status> {
+        let row = self.core.catalog.load().get(resource).cloned().ok_or_else(Status::no_such_resource)?;
+        let cache = self.core.cache(&row)?;
+        self.core.storage.wait_current(&cache).await?;
+        Ok(cache.snapshot(0).revision())
+    }
+
     /// Repairs Service allocations, for example after manual edits: allocates the IPs and ports that Services
     /// use, and releases the rest.
     #[boxed]

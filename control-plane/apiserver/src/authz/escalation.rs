@@ -5,7 +5,7 @@
 //! To write a role, a user must either hold every permission in the role or have the `escalate` verb on it.
 //! To write a binding, a user must either hold every permission in the referenced role or have the `bind`
 //! verb on that role. The registry runs the check on each attempt to write, with the object that it is about
-//! to store.
+//! to store. Both the role and the permissions of the user are read as of the time of the check.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -15,7 +15,7 @@ use registry::outbound::WriteGuard;
 use serde_json::{Value, json};
 
 use super::{
-    Authorizer,
+    Authorizer, policy,
     rbac::{Role, RoleRef, Rule, has, url_matches},
 };
 use crate::{authn::Identity, authn::MASTERS, limits, request::Attributes};
@@ -67,6 +67,7 @@ impl Guard {
         if self.authorizer.authorize(&self.requester, &attributes).await.is_allowed() {
             return Ok(());
         }
+        policy::catch_up(&self.authorizer).await?;
         let role: Role = api::json::from_value(after.clone())
             .map_err(|e| Status::bad_request(format!("the role cannot be read: {e}")))?;
         // An aggregated role can collect any rule, and removing its selectors takes those rules away.
@@ -100,6 +101,7 @@ impl Guard {
         if self.authorizer.authorize(&self.requester, &attributes).await.is_allowed() {
             return Ok(());
         }
+        policy::catch_up(&self.authorizer).await?;
         let name = meta::name(after);
         match self.authorizer.read(|policy| policy.resolve_role_rules(&reference, namespace)) {
             Some(rules) => self.require_held(name, &rules),

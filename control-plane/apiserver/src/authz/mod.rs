@@ -18,7 +18,7 @@ pub mod review;
 pub mod upsert;
 mod webhook;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use api::{
     GroupResource, Reason, Status,
@@ -93,6 +93,8 @@ pub struct Authorizer {
     graph: Arc<node_graph::Graph>,
     /// The number of RBAC resources whose watch was lost and has not resynced yet.
     behind: watch::Sender<usize>,
+    /// The revision that the policy has reached, by RBAC resource.
+    applied: watch::Sender<BTreeMap<&'static str, i64>>,
     revocations: Revocations,
 }
 
@@ -106,6 +108,7 @@ impl Authorizer {
             chain: Arc::default(),
             graph: Arc::default(),
             behind: watch::Sender::new(0),
+            applied: watch::Sender::new(BTreeMap::new()),
             revocations,
         }
     }

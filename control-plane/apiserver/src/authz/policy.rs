@@ -68,10 +68,23 @@ pub async fn follow(
 /// The number of watched RBAC resources. [`follow`] reports this count once all of them have synced.
 pub const FILLED: usize = SOURCES.len();
 
+/// Waits until the policy reflects every earlier write of a role or binding, through any server.
+pub(super) async fn catch_up(authorizer: &Authorizer) -> Result<(), api::Status> {
+    let each = SOURCES.map(|(resource, _)| async move {
+        let wanted =
+            authorizer.registry.last_change(&GroupVersionResource::new(GROUP, "v1", resource)).await?;
+        let mut applied = authorizer.applied.subscribe();
+        // This wait cannot fail, because the authorizer owns the channel's sender.
+        _ = applied.wait_for(|applied| applied.get(resource).is_some_and(|at| *at >= wanted)).await;
+        Ok::<(), api::Status>(())
+    });
+    futures::future::try_join_all(each).await.map(drop)
+}
+
 async fn list_and_watch(
     registry: &Registry,
     authorizer: &Authorizer,
-    resource: &str,
+    resource: &'static str,
     source: Source,
     complete: &mut bool,
     done: impl Fn(),
@@ -83,6 +96,7 @@ async fn list_and_watch(
     let mut initial = Some(Vec::new());
     while let Some(event) = events.next().await {
         let event = event?;
+        let revision = event.revision;
         match (&mut initial, event.kind) {
             (Some(all), EventKind::InitialEventsEnd) => {
                 let all = std::mem::take(all);
@@ -98,6 +112,9 @@ async fn list_and_watch(
             (_, EventKind::Bookmark | EventKind::InitialEventsEnd) => {}
             (Some(all), _) => all.push(event),
             (None, _) => authorizer.change(|policy| source.apply(policy, &event)),
+        }
+        if initial.is_none() {
+            authorizer.applied.send_modify(|applied| _ = applied.insert(resource, revision));
         }
     }
     Ok(())
@@ -221,6 +238,30 @@ pub(crate) mod tests {
         registry.wait_until(|now| !now.is_stale).await;
         tokio::time::timeout(Duration::from_secs(60), authorizer.caught_up()).await.unwrap();
         assert_eq!(*count.borrow(), FILLED);
+        shutdown.cancel();
+    }
+
+    #[tokio::test]
+    async fn catching_up_waits_for_writes_through_other_servers() {
+        let (kv, shutdown) = (Arc::new(MemoryKv::new()), CancellationToken::new());
+        let start = || Registry::start(kv.clone(), registry::Options::default(), shutdown.clone());
+        let (here, there) = (start().await.unwrap(), start().await.unwrap());
+        let authorizer = Authorizer::new(here.clone(), Revocations::default());
+        tokio::spawn(follow(here, authorizer.clone(), watch::Sender::new(0), shutdown.clone()));
+        there.ready().await.unwrap();
+        let roles = GroupVersionResource::new(GROUP, "v1", "clusterroles");
+        let (target, admin) =
+            (api::objects::Target::new(roles, "", "r"), registry::Caller::new("admin", &[]));
+        let reference = super::super::rbac::RoleRef { kind: "ClusterRole".into(), name: "r".into() };
+        let exists = async || {
+            tokio::time::timeout(Duration::from_secs(30), catch_up(&authorizer)).await.unwrap().unwrap();
+            authorizer.read(|policy| policy.resolve_role_rules(&reference, "").is_some())
+        };
+        assert!(!exists().await);
+        there.update(&admin, &target, serde_json::json!({}), &Default::default()).await.unwrap();
+        assert!(exists().await);
+        there.delete(&admin, &target, serde_json::Value::Null, &Default::default()).await.unwrap();
+        assert!(!exists().await);
         shutdown.cancel();
     }
 }
