@@ -15,7 +15,7 @@ use api::{
 };
 use async_recursion::async_recursion as boxed;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 pub use servers::{publish_dns, publish_servers};
 
@@ -56,12 +56,29 @@ async fn reconcile_rbac(registry: &Registry, wanted: Value) -> Result<(), Status
     let stored = cached.and_then(|all| all.get(&target.scope.namespace, &target.name).cloned());
     let written = match stored.map(|stored| stored.tree()).transpose()? {
         None => create_missing(registry, wanted).await,
+        Some(stored) if roles::must_be_replaced(&stored, &wanted) => {
+            replace(registry, &target, &stored, wanted).await
+        }
         Some(stored) => match roles::add_missing(&stored, &wanted) {
             Some(new) => registry.update(&Caller::server(), &target, new, &write_options()).await.map(drop),
             None => Ok(()),
         },
     };
     unless_refused(&target.name, written)
+}
+
+/// Deletes `stored` and creates `wanted`. Other servers may be doing the same.
+async fn replace(registry: &Registry, target: &Target, stored: &Value, wanted: Value) -> Result<(), Status> {
+    let (server, options) = (Caller::server(), write_options());
+    let deletion = json!({"preconditions": {"uid": api::meta::uid(stored)}});
+    match registry.delete(&server, target, deletion, &options).await {
+        Err(status) if !status.is(Reason::NotFound) => return Err(status),
+        Ok(_) | Err(_) => {}
+    }
+    match registry.create(&server, target, wanted, &options).await {
+        Err(status) if !status.is(Reason::AlreadyExists) => Err(status),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// Logs and ignores the rejection of a bootstrap write by a policy or webhook, so that the rejection cannot

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::{
     Apis,
     strategy::rules::{entries, items, same},
-    tree::{set, set_default},
+    tree::{set, set_default, take},
 };
 
 const TABLE: &str = include_str!("roles.txt");
@@ -115,18 +115,33 @@ fn aggregate_to(name: &str) -> String {
     format!("{RBAC}/aggregate-to-{name}")
 }
 
-/// Adds missing rules, subjects and labels to a stored role or binding, never removing any. Returns `None` if
-/// nothing is missing or the object must not be updated.
+/// Whether a stored binding must be deleted and created again, because it has another immutable `roleRef`.
+pub(super) fn must_be_replaced(stored: &Value, wanted: &Value) -> bool {
+    meta::annotation(stored, AUTOUPDATE) != Some("false") && stored["roleRef"] != wanted["roleRef"]
+}
+
+/// Adds missing rules, subjects, selectors, labels and annotations to a stored role or binding. Removes only
+/// an unexpected aggregation rule, which would overwrite the default rules. Returns `None` if nothing changes
+/// or the object must not be updated.
 pub(super) fn add_missing(stored: &Value, wanted: &Value) -> Option<Value> {
-    if meta::annotation(stored, AUTOUPDATE) == Some("false") || stored["roleRef"] != wanted["roleRef"] {
+    if meta::annotation(stored, AUTOUPDATE) == Some("false") {
         return None;
     }
     let mut new = stored.clone();
-    for (key, value) in entries(wanted.pointer("/metadata/labels")) {
-        set_default(&mut new, &["metadata", "labels", key], value.clone());
+    for field in ["labels", "annotations"] {
+        for (key, value) in entries(wanted["metadata"].get(field)) {
+            set_default(&mut new, &["metadata", field, key], value.clone());
+        }
     }
-    if let Some(aggregation) = wanted.get("aggregationRule") {
-        set_default(&mut new, &["aggregationRule"], aggregation.clone());
+    if wanted.get("aggregationRule").is_none() {
+        take(&mut new, &["aggregationRule"]);
+    }
+    const SELECTORS: &str = "/aggregationRule/clusterRoleSelectors";
+    for selector in items(wanted.pointer(SELECTORS)) {
+        if !items(new.pointer(SELECTORS)).any(|had| had == selector) {
+            let all: Value = items(new.pointer(SELECTORS)).chain([selector]).cloned().collect();
+            set(&mut new, &["aggregationRule", "clusterRoleSelectors"], all);
+        }
     }
     let has_subject = |subject: &Value| {
         items(stored.get("subjects")).any(|had| {
@@ -187,6 +202,19 @@ mod tests {
         assert_eq!(add_missing(&new, &wanted), None);
         stored["metadata"]["annotations"][AUTOUPDATE] = "false".into();
         assert_eq!(add_missing(&stored, &wanted), None);
+    }
+
+    #[test]
+    fn aggregation_and_annotations_are_restored() {
+        let (aggregated, plain) = (read("r\n aggregates").remove(0), read("r").remove(0));
+        assert_eq!(add_missing(&aggregated, &plain).unwrap(), plain);
+        let mut stored = aggregated.clone();
+        stored["metadata"]["annotations"] = json!({});
+        stored["aggregationRule"]["clusterRoleSelectors"] = json!([{}]);
+        let new = add_missing(&stored, &aggregated).unwrap();
+        let wanted = &aggregated["aggregationRule"]["clusterRoleSelectors"][0];
+        assert_eq!(new["aggregationRule"]["clusterRoleSelectors"], json!([{}, wanted]));
+        assert_eq!(new["metadata"], aggregated["metadata"]);
     }
 
     #[test]

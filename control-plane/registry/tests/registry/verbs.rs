@@ -216,6 +216,23 @@ async fn a_fenced_write_needs_the_lease() {
 }
 
 #[tokio::test]
+async fn bootstrap_replaces_a_default_binding_to_another_role() {
+    let world = bare().await;
+    let bindings = api::GroupVersionResource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings");
+    let target = |name: &str| api::objects::Target::new(bindings.clone(), "", name);
+    let table = [("system:discovery", "true", "system:discovery"), ("system:basic-user", "false", "other")];
+    for (name, autoupdate, _) in table {
+        let binding = json!({"metadata": {"annotations": {"rbac.authorization.kubernetes.io/autoupdate": autoupdate}},
+            "roleRef": {"kind": "ClusterRole", "name": "other"}});
+        world.create_at(&target(name), binding).await.unwrap();
+    }
+    registry::bootstrap::ensure(&world.registry).await.unwrap();
+    for (name, _, role) in table {
+        assert_eq!(world.read(&target(name)).await.unwrap()["roleRef"]["name"], role);
+    }
+}
+
+#[tokio::test]
 async fn bootstrap_gives_every_cluster_its_objects_and_can_be_repeated() {
     let world = bare().await;
     let servers = ["192.0.2.1:6443".parse().unwrap()];
