@@ -44,9 +44,9 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// Whether this is a resource request.
+    /// Whether this is a resource request. An access review may ask about a resource without a name.
     pub fn is_resource(&self) -> bool {
-        !self.resource.is_empty()
+        !(self.resource.is_empty() && self.version.is_empty())
     }
 
     /// Whether the resource holds secret data.

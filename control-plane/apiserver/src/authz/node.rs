@@ -219,7 +219,10 @@ fn own_volume_tasks(registry: &Registry, name: &str, what: &Attributes) -> Decis
 
 /// `spec.nodeName` of a stored object.
 fn node_of(registry: &Registry, what: &Attributes) -> Option<String> {
-    let stored = registry.cached(&what.gvr())?.get(&what.namespace, &what.name).cloned()?;
+    // An access review may leave out the version.
+    let version = if what.version == "*" { "v1" } else { what.version.as_str() };
+    let resource = GroupVersionResource::new(&what.group, version, &what.resource);
+    let stored = registry.cached(&resource)?.get(&what.namespace, &what.name).cloned()?;
     let object: Value = api::json::trusted::from_slice(&stored.json.bytes()).ok()?;
     Some(text(&object, "/spec/nodeName").to_owned())
 }

@@ -13,7 +13,7 @@ use super::Decision;
 use crate::request::Attributes;
 
 /// One rule of a role.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Rule {
     /// Verbs, or `*`.
@@ -72,7 +72,7 @@ pub(super) fn has(list: &[String], wanted: &str) -> bool {
 }
 
 pub(super) fn url_matches(rule: &str, path: &str) -> bool {
-    rule == "*" || rule == path || rule.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix))
+    rule == path || rule.ends_with('*') && path.starts_with(rule.trim_end_matches('*'))
 }
 
 /// The object metadata that RBAC uses.
@@ -234,21 +234,31 @@ impl Policy {
 
     /// Allows the request if any rule bound to the user matches. Otherwise returns no opinion.
     pub fn authorize(&self, requester: &Caller, what: &Attributes) -> Decision {
-        let mut missing = Vec::new();
-        let bindings = self.bindings_of(requester, &what.namespace);
-        for (binding, namespace) in bindings {
-            let Some(role) = self.resolve(&binding.role_ref, namespace) else {
-                missing.push(missing_role(&binding.role_ref));
-                continue;
-            };
-            if self.rules_of(role).any(|rule| rule.allows(what)) {
-                return Decision::Allow(allowed_by(binding));
+        let mut has_missing = false;
+        for (binding, namespace) in self.bindings_of(requester, &what.namespace) {
+            match self.resolve(&binding.role_ref, namespace) {
+                Some(role) if self.rules_of(role).any(|rule| rule.allows(what)) => {
+                    return Decision::Allow(allowed_by(binding, requester));
+                }
+                Some(_) => {}
+                None => has_missing = true,
             }
         }
+        let missing = has_missing.then(|| self.missing_roles(requester, &what.namespace)).flatten();
+        Decision::NoOpinion(missing.map(|missing| format!("RBAC: {missing}")).unwrap_or_default())
+    }
+
+    /// Returns an error message if roles that are bound to the user do not exist.
+    pub fn missing_roles(&self, requester: &Caller, namespace: &str) -> Option<String> {
+        let missing: Vec<String> = self
+            .bindings_of(requester, namespace)
+            .filter(|(binding, of)| self.resolve(&binding.role_ref, of).is_none())
+            .map(|(binding, _)| missing_role(&binding.role_ref))
+            .collect();
         match missing.as_slice() {
-            [] => Decision::NoOpinion(String::new()),
-            [one] => Decision::NoOpinion(format!("RBAC: {one}")),
-            many => Decision::NoOpinion(format!("RBAC: [{}]", many.join(", "))),
+            [] => None,
+            [one] => Some(one.clone()),
+            many => Some(format!("[{}]", many.join(", "))),
         }
     }
 
@@ -330,9 +340,16 @@ fn missing_role(reference: &RoleRef) -> String {
     format!("{resource}.rbac.authorization.k8s.io {:?} not found", reference.name)
 }
 
-fn allowed_by(binding: &Binding) -> String {
+fn allowed_by(binding: &Binding, requester: &Caller) -> String {
     let Metadata { name, namespace, .. } = &binding.metadata;
-    let role = format!("{} {:?}", binding.role_ref.kind, binding.role_ref.name);
+    let subject = binding.subjects.iter().find(|subject| subject.is(requester, namespace));
+    let subject = subject.map(|subject| match (subject.kind.as_str(), subject.namespace.as_str()) {
+        ("ServiceAccount", "") => format!("ServiceAccount \"{}/{namespace}\"", subject.name),
+        ("ServiceAccount", own) => format!("ServiceAccount \"{}/{own}\"", subject.name),
+        (kind, _) => format!("{kind} {:?}", subject.name),
+    });
+    let RoleRef { kind, name: role } = &binding.role_ref;
+    let role = format!("{kind} {role:?} to {}", subject.unwrap_or_default());
     if namespace.is_empty() {
         format!("RBAC: allowed by ClusterRoleBinding {name:?} of {role}")
     } else {
@@ -422,6 +439,7 @@ mod tests {
                 false,
             ),
             (json!({"verbs": ["get"], "nonResourceURLs": ["/healthz*"]}), "get /healthz/ping", true),
+            (json!({"verbs": ["get"], "nonResourceURLs": ["/logs/**"]}), "get /logs/a", true),
             (json!({"verbs": ["get"], "nonResourceURLs": ["/api/*"]}), "get /api", false),
             (json!({"verbs": ["get"], "nonResourceURLs": ["*"]}), "post /x", false),
             (json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}), "get /x", false),
@@ -474,6 +492,13 @@ mod tests {
                 requester.user
             );
         }
+    }
+
+    #[test]
+    fn the_reason_names_the_subject_of_the_binding() {
+        let bot = Caller::new("system:serviceaccount:a:bot", &[]);
+        let why = r#"RBAC: allowed by RoleBinding "w/a" of Role "writer" to ServiceAccount "bot/a""#;
+        assert_eq!(policy().authorize(&bot, &what("create pods a/")), Decision::Allow(why.into()));
     }
 
     #[test]

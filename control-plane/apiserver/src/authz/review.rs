@@ -1,10 +1,12 @@
 //! Access reviews, used by `kubectl auth can-i` and by webhooks and node agents that check other users'
 //! permissions.
 
+use std::collections::HashSet;
+
 use api::{
     Status, names,
-    pointer::text,
-    selector::{self, LabelSelector},
+    pointer::{items, text},
+    selector::{self, FieldSelector, LabelSelector},
     status::Cause,
 };
 use registry::Caller;
@@ -68,6 +70,7 @@ async fn decide(authorizer: &Authorizer, subject: &Identity, mut body: Value) ->
     if let Some(cause) = validate_review(&body) {
         return Err(invalid(&body, cause));
     }
+    let mut errors = Vec::new();
     body["status"] = match authorizer.authorize(subject, &what).await {
         Decision::Allow(why) if why.is_empty() => json!({"allowed": true}),
         Decision::Allow(why) => json!({"allowed": true, "reason": why}),
@@ -76,8 +79,15 @@ async fn decide(authorizer: &Authorizer, subject: &Identity, mut body: Value) ->
         Decision::Deny(why) | Decision::Departed(why) => {
             json!({"allowed": false, "denied": true, "reason": why})
         }
-        Decision::Failed(why) => json!({"allowed": false, "evaluationError": why}),
+        Decision::Failed(why) => {
+            errors.push(why);
+            json!({"allowed": false})
+        }
     };
+    errors.extend([FIELDS, LABELS].iter().filter_map(|of| of.text(&body["spec"]["resourceAttributes"]).1));
+    if !errors.is_empty() {
+        body["status"]["evaluationError"] = errors.join("; ").into();
+    }
     Ok(body)
 }
 
@@ -141,13 +151,13 @@ fn attributes(body: &Value) -> Result<Attributes, Status> {
         (Some(r), None) => Ok(Attributes {
             verb: text(r, "verb"),
             group: text(r, "group"),
-            version: text(r, "version"),
+            version: Some(text(r, "version")).filter(|given| !given.is_empty()).unwrap_or_else(|| "*".into()),
             resource: text(r, "resource"),
             subresource: text(r, "subresource"),
             namespace: text(r, "namespace"),
             name: text(r, "name"),
-            field_selector: field_selector(&r["fieldSelector"]),
-            label_selector: label_selector(&r["labelSelector"]),
+            field_selector: FIELDS.text(r).0,
+            label_selector: LABELS.text(r).0,
             ..Attributes::default()
         }),
         (None, Some(p)) => {
@@ -160,43 +170,58 @@ fn attributes(body: &Value) -> Result<Attributes, Status> {
     }
 }
 
-/// Converts a review's field selector to text. As in kube-apiserver, requirements that a request could not
-/// express are dropped, which can only widen the access that is checked.
-fn field_selector(selector: &Value) -> String {
-    if let Some(raw) = selector["rawSelector"].as_str().filter(|raw| !raw.is_empty()) {
-        return raw.to_owned();
-    }
-    let term = |requirement: &Value| {
-        let key = requirement["key"].as_str().filter(|key| !key.contains(['\\', ',', '=', '!']))?;
-        let operator = match requirement["operator"].as_str()? {
-            "In" => "=",
-            "NotIn" => "!=",
-            _ => return None,
-        };
-        let [Value::String(value)] = requirement["values"].as_array()?.as_slice() else { return None };
-        let value = value.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
-        Some(format!("{key}{operator}{value}"))
-    };
-    selector["requirements"].as_array().into_iter().flatten().filter_map(term).collect::<Vec<_>>().join(",")
+/// A selector in the resource attributes of a review.
+struct Selector {
+    field: &'static str,
+    is_valid: fn(&str) -> bool,
+    /// Converts a requirement to text, if a request could express it.
+    term: fn(&Value) -> Option<String>,
 }
 
-/// Converts a review's label selector to text. A requirement is dropped unless its text means the same, which
-/// can only widen the access that is checked.
-fn label_selector(given: &Value) -> String {
-    if let Some(raw) = given["rawSelector"].as_str().filter(|raw| !raw.is_empty()) {
-        return raw.to_owned();
+const FIELDS: Selector =
+    Selector { field: "fieldSelector", is_valid: |raw| FieldSelector::parse(raw).is_ok(), term: field_term };
+const LABELS: Selector =
+    Selector { field: "labelSelector", is_valid: |raw| LabelSelector::parse(raw).is_ok(), term: label_term };
+
+impl Selector {
+    /// Returns the selector as text, and an evaluation error if parts of it are dropped. Dropping them can
+    /// only widen the access that is checked.
+    fn text(&self, attributes: &Value) -> (String, Option<String>) {
+        let given = &attributes[self.field];
+        let terms: Vec<Option<String>> = match text(given, "/rawSelector") {
+            "" => items(given, "/requirements").map(self.term).collect(),
+            raw => vec![(self.is_valid)(raw).then(|| raw.to_owned())],
+        };
+        let kept: Vec<&str> = terms.iter().flatten().map(String::as_str).collect();
+        let error = (kept.len() < terms.len()).then(|| {
+            let extent = if kept.is_empty() { "" } else { "partially " };
+            format!("spec.resourceAttributes.{} {extent}ignored due to parse error", self.field)
+        });
+        (kept.join(","), error)
     }
-    let term = |requirement: &Value| {
-        let mut requirement = requirement.clone();
-        // The text lists the values in order.
-        if let Some(values) = requirement.get_mut("values").and_then(Value::as_array_mut) {
-            values.sort_by(|a, b| a.as_str().cmp(&b.as_str()));
-        }
-        let object = json!({"matchExpressions": [requirement]});
-        let text = selector::selector_text(&object);
-        (LabelSelector::parse(&text).ok()? == LabelSelector::from_object(&object).ok()?).then_some(text)
+}
+
+fn field_term(requirement: &Value) -> Option<String> {
+    let key = requirement["key"].as_str().filter(|key| !key.contains(['\\', ',', '=', '!']))?;
+    let operator = match requirement["operator"].as_str()? {
+        "In" => "=",
+        "NotIn" => "!=",
+        _ => return None,
     };
-    given["requirements"].as_array().into_iter().flatten().filter_map(term).collect::<Vec<_>>().join(",")
+    let [Value::String(value)] = requirement["values"].as_array()?.as_slice() else { return None };
+    let value = value.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
+    Some(format!("{key}{operator}{value}"))
+}
+
+fn label_term(requirement: &Value) -> Option<String> {
+    let mut requirement = requirement.clone();
+    // The text lists the values in order.
+    if let Some(values) = requirement.get_mut("values").and_then(Value::as_array_mut) {
+        values.sort_by(|a, b| a.as_str().cmp(&b.as_str()));
+    }
+    let object = json!({"matchExpressions": [requirement]});
+    let text = selector::selector_text(&object);
+    (LabelSelector::parse(&text).ok()? == LabelSelector::from_object(&object).ok()?).then_some(text)
 }
 
 fn invalid(body: &Value, cause: Cause) -> Status {
@@ -214,7 +239,9 @@ pub fn rules(authorizer: &Authorizer, requester: &Identity, mut body: Value) -> 
     if requester.is_in(MASTERS) {
         rules.extend(wildcard_rules());
     }
-    rules.dedup();
+    // An aggregated role has its rules twice: as stored, and as collected by the authorizer.
+    let mut seen = HashSet::new();
+    rules.retain(|rule| seen.insert(rule.clone()));
     let (paths, resources): (Vec<Rule>, Vec<Rule>) =
         rules.into_iter().partition(|r| !r.non_resource_urls.is_empty());
     body["status"] = json!({
@@ -222,5 +249,8 @@ pub fn rules(authorizer: &Authorizer, requester: &Identity, mut body: Value) -> 
         "nonResourceRules": paths,
         "incomplete": requester.node().is_some() || !authorizer.is_rbac_only(),
     });
+    if let Some(missing) = authorizer.read(|policy| policy.missing_roles(&requester.caller, &namespace)) {
+        body["status"]["evaluationError"] = missing.into();
+    }
     Ok(body)
 }

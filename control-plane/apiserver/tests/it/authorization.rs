@@ -257,3 +257,47 @@ async fn a_rules_review_lists_bound_rules_and_wildcards_for_administrators() {
         assert!(!has_rule(&mut ann, list, &rule).await, "{list}");
     }
 }
+
+#[tokio::test]
+async fn an_access_review_reports_what_it_could_not_evaluate() {
+    let cluster = Cluster::start().await;
+    let (mut admin, mut ann) = (cluster.admin().await, cluster.as_user("ann", &["dev"]).await);
+    admin.grant("ann", &json!([{"verbs": ["get"], "nonResourceURLs": ["*"]}])).await;
+    let path = format!("{REVIEWS}/selfsubjectaccessreviews");
+    let mut status = async |spec: Value| ann.create(&path, &json!({"spec": spec})).await["status"].take();
+    let url = json!({"nonResourceAttributes": {"verb": "get", "path": "/x"}});
+    wait_for("the binding to count", async || status(url.clone()).await["allowed"] == true).await;
+    let exists = json!({"key": "a", "operator": "Exists"});
+    for (attributes, error) in [
+        (json!({"verb": "get"}), None),
+        (json!({"labelSelector": {"requirements": [exists]}}), None),
+        (json!({"fieldSelector": {"rawSelector": "a"}}), Some("fieldSelector ignored")),
+        (
+            json!({"labelSelector": {"requirements": [exists, {"key": "a", "operator": "New"}]}}),
+            Some("labelSelector partially ignored"),
+        ),
+    ] {
+        let status = status(json!({"resourceAttributes": attributes})).await;
+        let error = error.map(|error| format!("spec.resourceAttributes.{error} due to parse error"));
+        assert_eq!((&status["allowed"], &status["evaluationError"]), (&json!(false), &json!(error)));
+    }
+}
+
+#[tokio::test]
+async fn a_rules_review_lists_each_rule_once_and_reports_missing_roles() {
+    let cluster = Cluster::start().await;
+    let (mut admin, mut ann) = (cluster.admin().await, cluster.as_user("ann", &["dev", "ops"]).await);
+    for (role, kind, name) in [("admin", "User", "ann"), ("view", "Group", "dev"), ("lost", "Group", "ops")] {
+        admin.bind_cluster_role(role, json!({"kind": kind, "name": name})).await;
+    }
+    let (path, review) =
+        (format!("{REVIEWS}/selfsubjectrulesreviews"), json!({"spec": {"namespace": "default"}}));
+    let error = r#"clusterrole.rbac.authorization.k8s.io "lost" not found"#;
+    wait_for("the bindings", async || {
+        ann.post(&path, &review).await.json()["status"]["evaluationError"] == error
+    })
+    .await;
+    let reviewed = ann.create(&path, &review).await;
+    let rules = reviewed["status"]["resourceRules"].as_array().unwrap();
+    assert_eq!(rules.iter().filter(|rule| rule["resources"] == json!(["namespaces"])).count(), 1);
+}
