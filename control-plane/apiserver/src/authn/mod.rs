@@ -304,11 +304,14 @@ impl Authenticator {
         Ok((requester, valid_for))
     }
 
-    /// Intersects the requested audiences with the API server's. Fails if some were requested and none match.
+    /// Intersects the requested audiences with the API server's, which are the default. Fails if none match.
     fn own_audiences(&self, requested: &[String]) -> Result<Vec<String>, token::TokenError> {
         let own = self.issuer.as_ref().map_or(&[][..], |issuer| issuer.audiences());
+        if requested.is_empty() {
+            return Ok(own.to_vec());
+        }
         let both: Vec<String> = requested.iter().filter(|audience| own.contains(audience)).cloned().collect();
-        if both.is_empty() && !requested.is_empty() {
+        if both.is_empty() {
             return Err(token::TokenError::Audience(own.to_vec(), requested.to_vec()));
         }
         Ok(both)

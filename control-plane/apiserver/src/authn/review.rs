@@ -1,6 +1,6 @@
 //! Handlers for `TokenReview` and `SelfSubjectReview`. Neither is persisted.
 
-use api::Status;
+use api::{Status, pointer::text};
 use serde_json::{Value, json};
 
 use super::{Authenticator, Identity, token::TokenError};
@@ -14,7 +14,12 @@ pub fn strings(list: Option<&Value>) -> Vec<String> {
 
 /// Evaluates a TokenReview and fills in its status.
 pub async fn token_review(authenticator: &Authenticator, mut body: Value) -> Result<Value, Status> {
-    let token = body.pointer("/spec/token").and_then(Value::as_str).unwrap_or_default().to_owned();
+    let given = text(&body, "/spec/token");
+    if given.is_empty() {
+        return Err(Status::bad_request("token is required for TokenReview in authentication"));
+    }
+    // Kubernetes reads the token as it would from a header, so a token file may end with a newline.
+    let token = given.trim_end().split(' ').next().unwrap_or_default().to_owned();
     let audiences = strings(body.pointer("/spec/audiences"));
     let status = match authenticator.token(&token, &audiences).await {
         Ok((requester, valid_for)) => {

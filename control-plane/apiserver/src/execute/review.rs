@@ -15,7 +15,7 @@ pub fn is_review(row: &Resource) -> bool {
     row.location.is_none() && row.kind != "Binding"
 }
 
-/// Evaluates a review. `namespace` is the request's namespace. Reviews skip admission, as in Kubernetes
+/// Evaluates a checked review. `namespace` is the request's namespace. Reviews skip admission, as in Kubernetes
 /// v1.37, because a rule that rejects them would break delegated authentication and authorization.
 pub async fn evaluate(
     authenticator: &Authenticator,
@@ -25,12 +25,6 @@ pub async fn evaluate(
     row: &Resource,
     mut body: Value,
 ) -> Result<Value, Status> {
-    let sent = body.get("kind").and_then(Value::as_str).unwrap_or(&row.kind);
-    if sent != row.kind {
-        return Err(Status::bad_request(format!("the body is a {sent}, not a {}", row.kind)));
-    }
-    body["kind"] = row.kind.clone().into();
-    body["apiVersion"] = row.api_version().into();
     if body.get("metadata").is_none_or(|m| !m.is_object()) {
         body["metadata"] = json!({"creationTimestamp": null});
     }

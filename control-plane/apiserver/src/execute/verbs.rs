@@ -195,10 +195,11 @@ impl Authorized<'_> {
         }
         let (caller, authenticator) = (&requester.caller, &self.executor.authenticator);
         let object: Object = match write {
-            Write::Create(body) if review::is_review(row) => {
+            Write::Create(mut body) if review::is_review(row) => {
+                let warnings = row.check_body(&mut body, options.field_validation)?;
                 let review =
                     review::evaluate(authenticator, authorizer, requester, &what.namespace, row, body);
-                Object::new(201, &Box::pin(review).await?, Vec::new())?
+                Object::new(201, &Box::pin(review).await?, warnings)?
             }
             Write::Create(body) if what.is_token_request() => {
                 let issuer = authenticator.issuer().ok_or_else(Status::no_such_resource)?;

@@ -4,7 +4,7 @@ use http::Method;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 
-use crate::harness::{ACCOUNTS, Client, Cluster, DEADLINE, named, wait_for};
+use crate::harness::{ACCOUNTS, ANN, Client, Cluster, DEADLINE, named, wait_for};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1";
@@ -300,4 +300,22 @@ async fn a_rules_review_lists_each_rule_once_and_reports_missing_roles() {
     let reviewed = ann.create(&path, &review).await;
     let rules = reviewed["status"]["resourceRules"].as_array().unwrap();
     assert_eq!(rules.iter().filter(|rule| rule["resources"] == json!(["namespaces"])).count(), 1);
+}
+
+#[tokio::test]
+async fn a_review_is_decoded_like_other_objects() {
+    const TOKENS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let path = format!("{REVIEWS}/selfsubjectaccessreviews?fieldValidation=Strict");
+    for (attributes, code) in
+        [(json!({"namespace": "a"}), 201), (json!({"namespace": 1}), 400), (json!({"verbs": "get"}), 400)]
+    {
+        let review = json!({"spec": {"resourceAttributes": attributes}});
+        assert_eq!(admin.post(&path, &review).await.code.as_u16(), code, "{attributes}");
+    }
+    assert_eq!(admin.post(TOKENS, &json!({"spec": {}})).await.code, 400);
+    let status = admin.create(TOKENS, &json!({"spec": {"token": format!("{ANN}\n")}})).await["status"].take();
+    assert_eq!(status["user"]["username"], "ann");
+    assert_eq!(status["audiences"].as_array().unwrap().len(), 1, "{status}");
 }

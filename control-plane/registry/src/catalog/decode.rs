@@ -24,6 +24,15 @@ pub(crate) fn check(
     check_types(schema, body, validation).map_err(|why| schema::cannot_be_handled(kind, &why.message))
 }
 
+impl Resource {
+    /// Checks the kind and the field types of a body that is not stored, such as a review, and prunes unknown
+    /// fields. Returns warnings.
+    #[doc(hidden)]
+    pub fn check_body(&self, body: &mut Value, validation: FieldValidation) -> Result<Vec<String>, Status> {
+        check(&self.gvk(), Schema::builtin(&self.gvk()).as_ref(), body, validation)
+    }
+}
+
 /// Like `check`, for the result of a patch. `refuse` converts a type error into an error about the patch.
 pub(crate) fn check_patched(
     kind: &GroupVersionKind,
