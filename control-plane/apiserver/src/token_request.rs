@@ -20,6 +20,9 @@ use crate::{
     request::Attributes,
 };
 
+/// The audit annotation that links a TokenRequest to the requests that use its token.
+const ISSUED_CREDENTIAL: &str = "authentication.kubernetes.io/issued-credential-id";
+
 /// The fields that this module reads from pods, Secrets, ServiceAccounts and Nodes.
 static FIELDS: LazyLock<Selection> = LazyLock::new(|| {
     let paths = [
@@ -47,6 +50,7 @@ pub async fn issue(
 ) -> Result<(Value, Vec<String>), Status> {
     let (namespace, name) = (target.scope.namespace.as_str(), target.name.as_str());
     let account = read(registry, "serviceaccounts", namespace, name, "").await?;
+    check_account(&body, &account)?;
     let requested = body.get("spec").cloned().unwrap_or_default();
     let is_legacy = meta::annotation(&body, identity::LEGACY_TOKEN).is_some();
     let body = if is_legacy { as_legacy(body, issuer) } else { with_defaults(body, issuer) };
@@ -58,7 +62,10 @@ pub async fn issue(
         serviceaccount: Reference { name: name.into(), uid: meta::uid(&account).into() },
         ..Kubernetes::default()
     };
-    let pod = bind(registry, &mut about, name, spec.get("boundObjectRef")).await?;
+    // A node must not learn from the error whether a Secret exists.
+    let bound =
+        spec.get("boundObjectRef").filter(|bound| requester.node().is_none() || bound["kind"] == "Pod");
+    let pod = bind(registry, &mut about, name, bound).await?;
     if let Some(node) = requester.node() {
         // A node is accountable for the audiences that it requested, not for those set by admission.
         let refused =
@@ -88,12 +95,14 @@ pub async fn issue(
         kubernetes: about,
     };
     let token = issuer.sign(&claims).map_err(|e| Status::internal(format!("signing a token: {e}")))?;
+    options.audit.add(ISSUED_CREDENTIAL, || format!("JTI={}", claims.jti));
     // Report the requested lifetime, so that nodes renew an extended token as often as any other.
     let expires = jiff::Timestamp::from_second(now + ttl_s).map_err(Status::internal)?;
     let response = json!({
         "kind": "TokenRequest",
         "apiVersion": "authentication.k8s.io/v1",
-        "metadata": {"name": name, "namespace": namespace, "creationTimestamp": jiff::Timestamp::from_second(now).map_err(Status::internal)?.to_string()},
+        "metadata": {"name": name, "namespace": namespace, "uid": meta::uid(&account),
+            "creationTimestamp": jiff::Timestamp::from_second(now).map_err(Status::internal)?.to_string()},
         "spec": {
             "audiences": audiences,
             "expirationSeconds": ttl_s,
@@ -102,6 +111,26 @@ pub async fn issue(
         "status": {"token": token, "expirationTimestamp": expires.to_string()},
     });
     Ok((response, warnings))
+}
+
+/// Checks that the name and UID of a request, if it has them, are those of the service account.
+fn check_account(body: &Value, account: &Value) -> Result<(), Status> {
+    let (name, uid) = (meta::name(account), meta::uid(account));
+    if !["", name].contains(&meta::name(body)) {
+        let why = "must match the service account name if specified";
+        let cause = Cause::invalid("metadata.name", &body["metadata"]["name"], why);
+        return Err(Status::invalid("authentication.k8s.io", "TokenRequest", name, vec![cause]));
+    }
+    let given = meta::uid(body);
+    if !["", uid].contains(&given) {
+        let kind =
+            api::GroupResource { group: "authentication.k8s.io".into(), resource: "TokenRequest".into() };
+        let why = format!(
+            "the UID in the token request ({given}) does not match the UID of the service account ({uid})"
+        );
+        return Err(Status::conflict(&kind, name, &why));
+    }
+    Ok(())
 }
 
 /// Sets the default lifetime and audiences, so that omitting them does not evade an admission rule. The
@@ -206,16 +235,21 @@ async fn bind(
     let Some(bound) = bound.filter(|b| !b.is_null()) else { return Ok(None) };
     let text = |field: &str| bound.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (kind, name, uid) = (text("kind"), text("name"), text("uid"));
-    let resource = match kind.as_str() {
-        "Pod" => "pods",
-        "Secret" => "secrets",
-        other => {
-            return Err(Status::bad_request(format!("cannot bind token to object of type v1, Kind={other}")));
+    let version = text("apiVersion");
+    let is_core = version.split_once('/').is_none_or(|(group, _)| group.is_empty());
+    let (resource, namespace) = match kind.as_str() {
+        "Pod" if is_core => ("pods", about.namespace.as_str()),
+        "Secret" if is_core => ("secrets", about.namespace.as_str()),
+        "Node" if is_core => ("nodes", ""),
+        _ => {
+            return Err(Status::bad_request(format!(
+                "cannot bind token to object of type {version}, Kind={kind}"
+            )));
         }
     };
     // The consistent read of the service account waited for all watch caches to catch up with the store, so
     // the bound object and its Node need no second quorum round.
-    let object = read(registry, resource, &about.namespace, &name, "0").await?;
+    let object = read(registry, resource, namespace, &name, "0").await?;
     if !uid.is_empty() && uid != meta::uid(&object) {
         let what = api::GroupResource { group: String::new(), resource: resource.into() };
         let why = format!(
@@ -224,8 +258,9 @@ async fn bind(
         return Err(Status::conflict(&what, &name, &why));
     }
     let reference = Reference { name: name.clone(), uid: meta::uid(&object).into() };
-    if resource == "secrets" {
-        about.secret = Some(reference);
+    if resource != "pods" {
+        let claim = if resource == "nodes" { &mut about.node } else { &mut about.secret };
+        *claim = Some(reference);
         return Ok(None);
     }
     let runs_as = object.pointer("/spec/serviceAccountName").and_then(Value::as_str).unwrap_or_default();
@@ -282,7 +317,7 @@ async fn refusal_of_node(
         name: about.serviceaccount.name.clone(),
         ..Attributes::default()
     };
-    if !audience.is_empty() && authorizer.authorize(requester, &permission).await.is_allowed() {
+    if authorizer.authorize(requester, &permission).await.is_allowed() {
         return None;
     }
     Some(format!(

@@ -21,6 +21,7 @@ mod records;
 mod remote;
 mod representations;
 mod rest;
+mod tokens;
 mod type_checking;
 mod watches;
 mod webhooks;

@@ -1,6 +1,6 @@
 //! Bound service account tokens.
 //!
-//! A token is valid only while its service account and its bound pod or Secret, if any, exist.
+//! A token is valid only while its service account and its bound pod, Secret or Node, if any, exist.
 
 use std::sync::Arc;
 
@@ -11,17 +11,20 @@ use serde_json::Value;
 use super::{Claims, Kubernetes, Reference, TokenError, legacy};
 use crate::authn::Identity;
 
-/// The revisions of a token's service account, Secret and pod. `None` if any of these objects is terminating,
+/// The revisions of a token's service account and bound objects. `None` if any of them is terminating,
 /// because the token can then become invalid without a revision change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct BoundRevisions(Option<[i64; 3]>);
+pub struct BoundRevisions(Option<[i64; 4]>);
 
-/// Returns the resource name and reference of each object that a token is bound to.
-fn bound_references(about: &Kubernetes) -> [Option<(&'static str, &Reference)>; 3] {
+/// Returns the resource name, namespace and reference of each object that a token is bound to.
+fn bound_references(about: &Kubernetes) -> [Option<(&'static str, &str, &Reference)>; 4] {
+    let namespace = about.namespace.as_str();
     [
-        Some(("serviceaccounts", &about.serviceaccount)),
-        about.secret.as_ref().map(|secret| ("secrets", secret)),
-        about.pod.as_ref().map(|pod| ("pods", pod)),
+        Some(("serviceaccounts", namespace, &about.serviceaccount)),
+        about.secret.as_ref().map(|secret| ("secrets", namespace, secret)),
+        about.pod.as_ref().map(|pod| ("pods", namespace, pod)),
+        // In the token of a pod, the node is only informational.
+        about.node.as_ref().filter(|_| about.pod.is_none()).map(|node| ("nodes", "", node)),
     ]
 }
 
@@ -29,11 +32,10 @@ fn bound_references(about: &Kubernetes) -> [Option<(&'static str, &Reference)>; 
 /// Secret still contains the token.
 pub fn check(registry: &Registry, claims: &Claims, token: &str) -> Result<BoundRevisions, TokenError> {
     let legacy = legacy::is_legacy(claims).then_some(token);
-    let mut seen = Some([0; 3]);
+    let mut seen = Some([0; 4]);
     for (at, object) in bound_references(&claims.kubernetes).into_iter().enumerate() {
-        let Some((resource, wanted)) = object else { continue };
-        let revision =
-            validate_bound_object(registry, resource, &claims.kubernetes.namespace, wanted, legacy)?;
+        let Some((resource, namespace, wanted)) = object else { continue };
+        let revision = validate_bound_object(registry, resource, namespace, wanted, legacy)?;
         seen = seen.zip(revision).map(|(mut all, revision)| {
             all[at] = revision;
             all
@@ -47,8 +49,8 @@ pub fn is_unchanged(registry: &Registry, claims: &Claims, seen: BoundRevisions) 
     let about = &claims.kubernetes;
     let Some(revisions) = seen.0 else { return false };
     bound_references(about).into_iter().zip(revisions).all(|(object, revision)| {
-        object.is_none_or(|(resource, wanted)| {
-            find(registry, resource, &about.namespace, &wanted.name).is_some_and(|o| o.revision == revision)
+        object.is_none_or(|(resource, namespace, wanted)| {
+            find(registry, resource, namespace, &wanted.name).is_some_and(|o| o.revision == revision)
         })
     })
 }
@@ -107,7 +109,9 @@ pub fn identity(claims: &Claims) -> Identity {
         ..Caller::default()
     };
     let mut add_extra = |key: &str, value: &str| {
-        caller.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value.to_owned()]);
+        if !value.is_empty() {
+            caller.extra.insert(format!("authentication.kubernetes.io/{key}"), vec![value.to_owned()]);
+        }
     };
     if !claims.jti.is_empty() {
         add_extra("credential-id", &format!("JTI={}", claims.jti));

@@ -22,7 +22,7 @@ pub struct ValidatedToken {
     pub requester: Identity,
     /// The API server audiences that the token is valid for.
     pub audiences: Vec<String>,
-    /// The revisions that the token's service account, pod and Secret had when the token was validated.
+    /// The revisions that the token's service account and bound objects had when the token was validated.
     pub seen: BoundRevisions,
     /// The generation of the issuer's keys that verified the token.
     pub generation: u64,

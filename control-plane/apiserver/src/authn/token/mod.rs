@@ -26,7 +26,8 @@ use serde::{Deserialize, Serialize};
 pub struct Reference {
     /// Name of the object.
     pub name: String,
-    /// UID of the object.
+    /// UID of the object. Empty for a pod's Node that does not exist.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub uid: String,
 }
 
@@ -43,7 +44,7 @@ pub struct Kubernetes {
     /// The secret the token is bound to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<Reference>,
-    /// The node that the bound pod runs on.
+    /// The Node that the token is bound to, or that the bound pod runs on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Reference>,
     /// The requested expiration time of an extended token, in seconds since the Unix epoch.
