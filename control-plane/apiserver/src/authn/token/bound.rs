@@ -8,7 +8,7 @@ use api::GroupVersionResource;
 use registry::{Caller, Encoded, Registry};
 use serde_json::Value;
 
-use super::{Claims, Kubernetes, Reference, TokenError, legacy};
+use super::{Claims, Kubernetes, LEEWAY_S, Reference, TokenError, legacy};
 use crate::authn::Identity;
 
 /// The revisions of a token's service account and bound objects. `None` if any of them is terminating,
@@ -88,10 +88,6 @@ fn validate_bound_object(
         None => Ok(Some(object.revision)),
     }
 }
-
-/// Seconds that a token stays valid after its object's deletion timestamp, so that a pod can shut down
-/// gracefully. Matches upstream.
-const LEEWAY_S: i64 = 60;
 
 fn deleted_since_s(object: &Value, now: jiff::Timestamp) -> Option<i64> {
     let marked = object.pointer("/metadata/deletionTimestamp")?.as_str()?;

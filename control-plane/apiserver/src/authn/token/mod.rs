@@ -67,7 +67,8 @@ pub struct Claims {
     pub iat: i64,
     /// Start of the validity period, in seconds since the Unix epoch.
     pub nbf: i64,
-    /// Unique id of the token.
+    /// Unique id of the token. Tokens from before Kubernetes v1.30 have none.
+    #[serde(default)]
     pub jti: String,
     /// The service account and bound objects.
     #[serde(rename = "kubernetes.io")]
@@ -212,12 +213,7 @@ impl Issuer {
         now: jiff::Timestamp,
     ) -> Result<Claims, TokenError> {
         let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::Malformed)?;
-        let known =
-            |key: &&Key| header.kid.as_ref().is_none_or(|kid| *kid == key.id) && header.alg == key.algorithm;
-        let keys = self.keys.load_full();
-        let key = keys.iter().find(known).ok_or(TokenError::Malformed)?;
-        let signed: serde_json::Value = jwt::verify(token, &key.verify, key.algorithm)
-            .map_err(|error| TokenError::Invalid(error.to_string()))?;
+        let signed = self.verify_signature(token, &header)?;
         let is_ours =
             self.accepted_names.iter().chain([&self.name]).any(|name| signed["iss"] == name.as_str());
         if !is_ours && signed["iss"] != legacy::ISSUER {
@@ -231,10 +227,10 @@ impl Issuer {
         };
         let claims = claims.map_err(|error| TokenError::Invalid(error.to_string()))?;
         let now = now.as_second();
-        if now >= claims.exp {
+        if now - LEEWAY_S > claims.exp {
             return Err(TokenError::Invalid("the token has expired".into()));
         }
-        if now + CLOCK_SKEW_S < claims.nbf {
+        if now + LEEWAY_S < claims.nbf {
             return Err(TokenError::Invalid("the token is not valid yet".into()));
         }
         if self.audiences_of(&claims, audiences).is_empty() {
@@ -242,6 +238,18 @@ impl Issuer {
             return Err(TokenError::Audience(claims.aud, requested));
         }
         Ok(claims)
+    }
+
+    /// Returns the payload of a token that one of the keys has signed. The key ID is only a hint: old tokens
+    /// have none, and kube-apiserver derives another from the same key.
+    fn verify_signature(&self, token: &str, header: &Header) -> Result<serde_json::Value, TokenError> {
+        let keys = self.keys.load();
+        let verify = |key: &Key| jwt::verify::<serde_json::Value>(token, &key.verify, key.algorithm);
+        let mut candidates = keys.iter().filter(|key| key.algorithm == header.alg);
+        match candidates.clone().find(|key| header.kid.as_ref() == Some(&key.id)) {
+            Some(key) => verify(key).map_err(|error| TokenError::Invalid(error.to_string())),
+            None => candidates.find_map(|key| verify(key).ok()).ok_or(TokenError::Malformed),
+        }
     }
 
     /// Returns the audiences in `requested` that the token's claims include. If `requested` is empty, the API
@@ -260,6 +268,7 @@ impl Issuer {
     pub fn discovery(&self) -> serde_json::Value {
         let mut algorithms: Vec<String> =
             self.keys.load().iter().map(|k| format!("{:?}", k.algorithm)).collect();
+        algorithms.sort_unstable();
         algorithms.dedup();
         serde_json::json!({
             "issuer": self.name,
@@ -271,8 +280,9 @@ impl Issuer {
     }
 }
 
-/// Allowed clock skew in seconds between the issuing server and this one.
-const CLOCK_SKEW_S: i64 = 10;
+/// Seconds that a token is accepted outside its validity period, and after the deletion timestamp of a bound
+/// object. As upstream, this allows for clock skew and for the graceful shutdown of a pod.
+const LEEWAY_S: i64 = 60;
 
 impl Key {
     fn read_all(keys_pem: &[String]) -> Result<Vec<Self>, KeyError> {
@@ -338,8 +348,9 @@ mod tests {
         assert_eq!(issuer.verify(&token, &[], at(1500)), Ok(claims(1000, 2000)));
         assert!(issuer.verify(&token, &["vault".into()], at(1500)).is_ok());
         assert!(matches!(issuer.verify(&token, &["other".into()], at(1500)), Err(TokenError::Audience(..))));
-        assert!(matches!(issuer.verify(&token, &[], at(2000)), Err(TokenError::Invalid(_))));
-        assert!(matches!(issuer.verify(&token, &[], at(900)), Err(TokenError::Invalid(_))));
+        assert!(matches!(issuer.verify(&token, &[], at(2061)), Err(TokenError::Invalid(_))));
+        assert!([940, 2060].iter().all(|skewed| issuer.verify(&token, &[], at(*skewed)).is_ok()));
+        assert!(matches!(issuer.verify(&token, &[], at(939)), Err(TokenError::Invalid(_))));
     }
 
     #[test]
@@ -397,5 +408,19 @@ mod tests {
         let both = Issuer::new("https://kontiki.test", &[], &[new, old]).unwrap();
         assert!(both.verify(&token, &[], at(1500)).is_ok());
         assert_eq!(both.jwks().keys.len(), 2);
+    }
+
+    #[test]
+    fn a_token_of_kube_apiserver_is_accepted_if_its_key_is_known() {
+        let both = Issuer::new("https://kontiki.test", &[], &[key(), key()]).unwrap();
+        let keys = both.keys.load();
+        let mut claims = serde_json::to_value(claims(1000, 2000)).unwrap();
+        claims.as_object_mut().unwrap().remove("jti");
+        for kid in [None, Some("derived differently".to_owned())] {
+            let mut header = Header::new(keys[1].algorithm);
+            header.kid = kid;
+            let token = jwt::sign(&header, &claims, &keys[1].sign).unwrap();
+            assert!(both.verify(&token, &[], at(1500)).is_ok());
+        }
     }
 }
