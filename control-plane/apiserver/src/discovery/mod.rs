@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     aggregation::{self, Aggregator},
-    authn::Authenticator,
+    authn::{Authenticator, token::Issuer},
     context::Context,
     membership::{self, Membership},
     metrics::Metrics,
@@ -82,10 +82,10 @@ pub async fn serve(handler: &Handler, context: &Context) -> Reply {
         ["openapi", "v3"] => openapi::v3_index(handler, context).await,
         ["openapi", "v3", "api", version] => openapi::v3(handler, context, "", version).await,
         ["openapi", "v3", "apis", group, version] => openapi::v3(handler, context, group, version).await,
-        [".well-known", "openid-configuration"] => {
-            issuer(handler, |issuer| reply::json(200, &issuer.discovery()))
+        [".well-known", "openid-configuration"] => issuer(handler, reply::JSON, Issuer::discovery),
+        ["openid", "v1", "jwks"] => {
+            issuer(handler, "application/jwk-set+json", |issuer| json!(issuer.jwks()))
         }
-        ["openid", "v1", "jwks"] => issuer(handler, |issuer| reply::json(200, &issuer.jwks())),
         _ => Err(Status::no_such_resource()),
     };
     if segments.first() == Some(&"apis") {
@@ -133,8 +133,17 @@ fn paths(context: &Context) -> Vec<String> {
     paths
 }
 
-fn issuer(handler: &Handler, response: impl FnOnce(&crate::authn::token::Issuer) -> Response) -> Reply {
-    handler.authenticator.issuer().map(response).ok_or_else(Status::no_such_resource)
+/// Serves a document of the service account issuer, which clients may cache for an hour.
+fn issuer(
+    handler: &Handler,
+    media: &'static str,
+    document: impl FnOnce(&Issuer) -> serde_json::Value,
+) -> Reply {
+    let issuer = handler.authenticator.issuer().ok_or_else(Status::no_such_resource)?;
+    let mut response = reply::bytes(200, media, document(issuer).to_string());
+    let caching = HeaderValue::from_static("public, max-age=3600");
+    response.headers_mut().insert(header::CACHE_CONTROL, caching);
+    Ok(response)
 }
 
 /// Builds the `/version` document. As in Kubernetes, `major` and `minor` report the binary's version, and the

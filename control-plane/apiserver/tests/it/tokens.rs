@@ -76,3 +76,16 @@ async fn a_role_can_allow_a_node_the_default_audience_but_no_other_binding() {
     wait_for("the role", async || node.post(TOKEN, &request).await.code == 201).await;
     assert_eq!(node.post(TOKEN, &bound_to("v1", "Secret", "absent")).await.code, 403);
 }
+
+#[tokio::test]
+async fn the_documents_of_the_issuer_can_be_cached() {
+    let cluster = Cluster::start().await;
+    for (path, media) in [
+        ("/.well-known/openid-configuration", "application/json"),
+        ("/openid/v1/jwks", "application/jwk-set+json"),
+    ] {
+        let response = cluster.admin().await.open(Method::GET, path, "", "").await;
+        assert_eq!(response.headers()["content-type"], media);
+        assert_eq!(response.headers()["cache-control"], "public, max-age=3600");
+    }
+}
