@@ -33,7 +33,7 @@ impl Credentials {
     /// Checks that the credentials still authenticate the same user, and that any impersonation is still
     /// allowed.
     pub async fn check(&self, authenticator: &Authenticator, authorizer: &Authorizer) -> Result<(), Status> {
-        let sender = authenticator.authenticate(&self.peer, None, &self.headers).await?;
+        let sender = authenticator.authenticate(&self.peer, None, &self.headers, &Default::default()).await?;
         if sender != self.sender {
             return Err(unauthorized());
         }

@@ -11,7 +11,7 @@ use prometheus_client::{
 };
 use registry::{Catalog, Registry};
 
-use crate::{flow_control, limits, request::Attributes};
+use crate::{authn::token::usage::Usage, flow_control, limits, request::Attributes};
 
 /// Upstream's SLI latency buckets. Prometheus rules depend on the bounds 1, 5 and 30.
 const SLI_BOUNDS_S: [f64; 21] = [
@@ -68,6 +68,8 @@ pub struct Metrics {
     pub timed_out: Counter,
     /// Priority and fairness metrics.
     pub flow_control: flow_control::Metrics,
+    /// Uses of stale and legacy service account tokens.
+    pub tokens: Usage,
     /// Open watches.
     pub watches: Gauge,
     /// Open node tunnels.
@@ -121,6 +123,7 @@ impl Metrics {
             ended,
         );
         let flow_control = flow_control::Metrics::new(&mut registry);
+        let tokens = Usage::new(&mut registry);
         let watches = Gauge::default();
         registry.register("apiserver_longrunning_requests", "Open watches", watches.clone());
         let tunnels = Gauge::default();
@@ -145,6 +148,7 @@ impl Metrics {
             rejected,
             timed_out,
             flow_control,
+            tokens,
             watches,
             tunnels,
             panics,

@@ -48,7 +48,12 @@ use self::{
     policy::{Decision, Level, Policy, Stage},
     webhook::{BatchSender, Webhook},
 };
-use crate::{authn::Identity, authz, limits, metrics::Metrics, request::Attributes};
+use crate::{
+    authn::{Identity, token::usage::Annotations},
+    authz, limits,
+    metrics::Metrics,
+    request::Attributes,
+};
 
 /// The status code recorded when the client disconnects before the response. Proxies log the same code.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
@@ -131,6 +136,8 @@ pub struct Origin {
     /// The request's audit ID, which is used for its first audit entry. If a gRPC call performs several
     /// actions, the entries for the later actions get new IDs.
     id: Mutex<Option<HeaderValue>>,
+    /// The annotations from authentication.
+    pub(crate) annotations: Annotations,
 }
 
 impl Origin {
@@ -138,7 +145,8 @@ impl Origin {
     pub fn new(uri: &http::Uri, headers: &HeaderMap, remote: Option<SocketAddr>) -> Self {
         let named = ["x-forwarded-for", "x-real-ip"].map(|name| headers.get(name).cloned());
         let id = Mutex::new(headers.get(AUDIT_ID).cloned());
-        Self { uri: uri.clone(), user_agent: headers.get(header::USER_AGENT).cloned(), named, remote, id }
+        let user_agent = headers.get(header::USER_AGENT).cloned();
+        Self { uri: uri.clone(), user_agent, named, remote, id, annotations: Annotations::default() }
     }
 
     fn take_id(&self) -> String {
@@ -429,6 +437,9 @@ impl Entry<'_> {
         event.object_ref = ObjectRef::new(self.what);
         event.response_status.clone_from(&self.outcome);
         event.stage_timestamp = at(jiff::Timestamp::now());
+        event
+            .annotations
+            .extend(self.origin.annotations.all().into_iter().map(|(key, value)| (key.to_owned(), value)));
         self.objects.complete(&mut event, self.decision.omit_managed_fields);
         if let Some(decision) = self.authorization.get() {
             event.annotate_authorization(decision);

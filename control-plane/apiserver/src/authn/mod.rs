@@ -29,7 +29,13 @@ use http::{HeaderMap, header};
 use registry::{Caller, Registry};
 use sha2::{Digest, Sha256};
 
-use self::{revocation::Revocations, token::cache::ValidatedToken};
+use self::{
+    revocation::Revocations,
+    token::{
+        cache::ValidatedToken,
+        usage::{Annotations, Usage},
+    },
+};
 use crate::deadline::retry_later;
 
 /// The group of all authenticated users.
@@ -149,6 +155,7 @@ pub struct Authenticator {
     tokens: StaticTokens,
     issuer: Option<token::Issuer>,
     checked: token::cache::Tokens,
+    usage: Usage,
     others: ArcSwap<jwt::Issuers>,
     headers: request_header::Names,
     webhook: Option<token_webhook::TokenWebhook>,
@@ -161,6 +168,7 @@ impl Authenticator {
         tokens: StaticTokens,
         issuer: Option<token::Issuer>,
         revocations: Revocations,
+        usage: Usage,
     ) -> Self {
         Self {
             revocations,
@@ -168,6 +176,7 @@ impl Authenticator {
             tokens,
             issuer,
             checked: token::cache::Tokens::default(),
+            usage,
             others: ArcSwap::default(),
             headers: request_header::Names::default(),
             webhook: None,
@@ -204,6 +213,7 @@ impl Authenticator {
         peer: &Peer,
         certificate: Option<&Certificate>,
         headers: &HeaderMap,
+        annotations: &Annotations,
     ) -> Result<Identity, Status> {
         if certificate.is_some_and(|certificate| self.revocations.covers(certificate)) {
             return Err(unauthorized());
@@ -223,14 +233,16 @@ impl Authenticator {
         }
         match bearer(headers)? {
             None => Ok(Identity::anonymous()),
-            Some(token) => self.token(&token, &[]).await.map(|(requester, _)| requester).map_err(|why| {
-                tracing::debug!(%why, "bearer token refused");
-                if why == token::TokenError::Unavailable {
-                    retry_later(&why.to_string())
-                } else {
-                    unauthorized()
-                }
-            }),
+            Some(token) => {
+                self.token(&token, &[], annotations).await.map(|(requester, _)| requester).map_err(|why| {
+                    tracing::debug!(%why, "bearer token refused");
+                    if why == token::TokenError::Unavailable {
+                        retry_later(&why.to_string())
+                    } else {
+                        unauthorized()
+                    }
+                })
+            }
         }
     }
 
@@ -240,13 +252,14 @@ impl Authenticator {
         &self,
         token: &str,
         audiences: &[String],
+        annotations: &Annotations,
     ) -> Result<(Identity, Vec<String>), token::TokenError> {
-        let mut known = self.known_token(token, audiences).await;
+        let mut known = self.known_token(token, audiences, annotations).await;
         // The token's pod or service account may have just been created through another API server, so retry
         // once this server has caught up.
         if matches!(known, Err(token::TokenError::Unbound(_))) {
             self.registry.ready().await.map_err(|_| token::TokenError::Unavailable)?;
-            known = Box::pin(self.known_token(token, audiences)).await;
+            known = Box::pin(self.known_token(token, audiences, annotations)).await;
         }
         // The other authenticators do not know the token, and their rejection would be final.
         if matches!(known, Err(token::TokenError::Unavailable)) {
@@ -272,6 +285,7 @@ impl Authenticator {
         &self,
         token: &str,
         audiences: &[String],
+        annotations: &Annotations,
     ) -> Result<(Identity, Vec<String>), token::TokenError> {
         let digest = digest(token);
         if let Some(requester) = self.tokens.find(&digest) {
@@ -287,21 +301,15 @@ impl Authenticator {
             return Ok((requester?, self.own_audiences(audiences)?));
         }
         let issuer = self.issuer.as_ref().ok_or(token::TokenError::Malformed)?;
-        let (requester, valid_for) = if audiences.is_empty() {
-            let (checked, is_new) = self.check(issuer, token, digest)?;
-            if is_new && token::legacy::is_legacy(&checked.claims) {
-                Box::pin(token::legacy::record_use(&self.registry, &checked.claims)).await;
-            }
-            (checked.requester.clone(), checked.audiences.clone())
-        } else {
-            let claims = issuer.verify(token, audiences, jiff::Timestamp::now())?;
-            token::bound::check(&self.registry, &claims, token)?;
-            (token::bound::identity(&claims), issuer.audiences_of(&claims, audiences))
+        let checked = match self.unchanged(issuer, &digest).filter(|_| audiences.is_empty()) {
+            Some(checked) => checked,
+            None => Box::pin(self.check(issuer, token, digest, audiences, annotations)).await?,
         };
-        if let Some(node) = self.revocations.departed_node(&requester) {
+        if let Some(node) = self.revocations.departed_node(&checked.requester) {
             return Err(token::TokenError::Unbound(format!("node {node} has left the cluster")));
         }
-        Ok((requester, valid_for))
+        self.usage.record(&self.registry, &checked.claims, jiff::Timestamp::now().as_second(), annotations);
+        Ok((checked.requester.clone(), checked.audiences.clone()))
     }
 
     /// Intersects the requested audiences with the API server's, which are the default. Fails if none match.
@@ -317,33 +325,56 @@ impl Authenticator {
         Ok(both)
     }
 
-    /// Validates a service account token for the API server's audiences. Results are cached because clients
-    /// reuse tokens. The returned flag is true on a cache miss.
-    fn check(
+    /// Returns a cached service account token, unless the keys have changed since it was verified.
+    fn cached(&self, issuer: &token::Issuer, digest: &token::cache::Digest) -> Option<Arc<ValidatedToken>> {
+        self.checked
+            .get(digest, jiff::Timestamp::now())
+            .filter(|known| known.generation == issuer.generation())
+    }
+
+    /// Returns a cached service account token whose bound objects have not changed either.
+    fn unchanged(
+        &self,
+        issuer: &token::Issuer,
+        digest: &token::cache::Digest,
+    ) -> Option<Arc<ValidatedToken>> {
+        self.cached(issuer, digest)
+            .filter(|known| token::bound::is_unchanged(&self.registry, &known.claims, known.seen))
+    }
+
+    /// Validates a service account token. The result for the API server's audiences is cached, because clients
+    /// reuse tokens.
+    async fn check(
         &self,
         issuer: &token::Issuer,
         token: &str,
         digest: token::cache::Digest,
-    ) -> Result<(Arc<ValidatedToken>, bool), token::TokenError> {
-        let now = jiff::Timestamp::now();
+        audiences: &[String],
+        annotations: &Annotations,
+    ) -> Result<Arc<ValidatedToken>, token::TokenError> {
         let generation = issuer.generation();
-        let known = self.checked.get(&digest, now).filter(|known| known.generation == generation);
-        if let Some(known) = &known
-            && token::bound::is_unchanged(&self.registry, &known.claims, known.seen)
-        {
-            return Ok((Arc::clone(known), false));
-        }
-        let is_new = known.is_none();
-        let claims = match known {
+        let known = self.cached(issuer, &digest).filter(|_| audiences.is_empty());
+        let claims = match &known {
             Some(known) => known.claims.clone(),
-            None => issuer.verify(token, &[], now)?,
+            None => issuer.verify(token, audiences, jiff::Timestamp::now())?,
         };
+        if token::legacy::is_invalidated(&self.registry, &claims, token) {
+            self.usage.record_invalidated(&claims, annotations);
+            token::legacy::record_use(&self.registry, &claims).await;
+            return Err(token::TokenError::Invalid("its Secret is labeled as invalid".into()));
+        }
         let seen = token::bound::check(&self.registry, &claims, token)
             .inspect_err(|_| self.checked.remove(&digest))?;
-        let (requester, audiences) = (token::bound::identity(&claims), issuer.audiences_of(&claims, &[]));
-        let checked = Arc::new(ValidatedToken { claims, requester, audiences, seen, generation });
-        self.checked.insert(digest, Arc::clone(&checked));
-        Ok((checked, is_new))
+        let (requester, valid_for) =
+            (token::bound::identity(&claims), issuer.audiences_of(&claims, audiences));
+        let checked = Arc::new(ValidatedToken { claims, requester, audiences: valid_for, seen, generation });
+        if audiences.is_empty() {
+            self.checked.insert(digest, Arc::clone(&checked));
+        }
+        if known.is_none() && token::legacy::is_legacy(&checked.claims) {
+            token::legacy::record_use(&self.registry, &checked.claims).await;
+        }
+        Ok(checked)
     }
 }
 

@@ -3,7 +3,10 @@
 use api::{Status, pointer::text};
 use serde_json::{Value, json};
 
-use super::{Authenticator, Identity, token::TokenError};
+use super::{
+    Authenticator, Identity,
+    token::{TokenError, usage::Annotations},
+};
 use crate::deadline::retry_later;
 
 /// Collects the strings of an optional JSON array.
@@ -13,7 +16,11 @@ pub fn strings(list: Option<&Value>) -> Vec<String> {
 }
 
 /// Evaluates a TokenReview and fills in its status.
-pub async fn token_review(authenticator: &Authenticator, mut body: Value) -> Result<Value, Status> {
+pub async fn token_review(
+    authenticator: &Authenticator,
+    mut body: Value,
+    annotations: &Annotations,
+) -> Result<Value, Status> {
     let given = text(&body, "/spec/token");
     if given.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
@@ -21,7 +28,7 @@ pub async fn token_review(authenticator: &Authenticator, mut body: Value) -> Res
     // Kubernetes reads the token as it would from a header, so a token file may end with a newline.
     let token = given.trim_end().split(' ').next().unwrap_or_default().to_owned();
     let audiences = strings(body.pointer("/spec/audiences"));
-    let status = match authenticator.token(&token, &audiences).await {
+    let status = match authenticator.token(&token, &audiences, annotations).await {
         Ok((requester, valid_for)) => {
             json!({"authenticated": true, "user": user(&requester), "audiences": valid_for})
         }

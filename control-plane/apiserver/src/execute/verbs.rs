@@ -197,8 +197,7 @@ impl Authorized<'_> {
         let object: Object = match write {
             Write::Create(mut body) if review::is_review(row) => {
                 let warnings = row.check_body(&mut body, options.field_validation)?;
-                let review =
-                    review::evaluate(authenticator, authorizer, requester, &what.namespace, row, body);
+                let review = review::evaluate(authenticator, authorizer, self.request, row, body);
                 Object::new(201, &Box::pin(review).await?, warnings)?
             }
             Write::Create(body) if what.is_token_request() => {

@@ -107,8 +107,10 @@ impl Frontend {
             .admit_request(true, false, &Attributes::default())
             .await
             .map_err(Status::unavailable)?;
-        let requester =
-            chain.authenticator.authenticate(&from.peer, from.certificate.as_ref(), &headers).await?;
+        let requester = chain
+            .authenticator
+            .authenticate(&from.peer, from.certificate.as_ref(), &headers, &Default::default())
+            .await?;
         if requester.is_anonymous() { Err(unauthorized()) } else { Ok(requester.caller) }
     }
 

@@ -75,11 +75,11 @@ impl HandlerChain {
         node_tls: Option<Arc<rustls::ClientConfig>>,
         options: &Options,
     ) -> Result<Self, Error> {
+        let (lifecycle, metrics) = (Arc::new(Lifecycle::default()), Arc::new(Metrics::new()));
         let revocations = Revocations::default();
-        let authenticator = Arc::new(authenticator(&registry, &revocations, options)?);
+        let authenticator = Arc::new(authenticator(&registry, &revocations, &metrics, options)?);
         let authorizer = authorizer(&registry, &revocations, options)?;
         registry.set_authorization(Arc::new(authorizer.for_expressions()));
-        let (lifecycle, metrics) = (Arc::new(Lifecycle::default()), Arc::new(Metrics::new()));
         let dialer = Arc::new(Dialer::new(metrics.tunnels.clone()));
         let connector = webhook::Connector::new(&registry, dialer.clone());
         registry.set_webhooks(Arc::new(webhook::Caller::new(connector)));
@@ -196,8 +196,9 @@ impl HandlerChain {
             from.close_gracefully();
             return refused(&Identity::default(), &unauthorized());
         }
+        let (certificate, annotations) = (from.certificate.as_ref(), &origin.annotations);
         let sender =
-            match self.authenticator.authenticate(&from.peer, from.certificate.as_ref(), &headers).await {
+            match self.authenticator.authenticate(&from.peer, certificate, &headers, annotations).await {
                 Ok(sender) => sender,
                 Err(status) => return refused(&Identity::default(), &status),
             };
@@ -263,6 +264,7 @@ impl HandlerChain {
             Ok((response, Held::Open(open))) => reply::holding(response, open),
             Err(status) => format_response(context, rest::refusal(&context.headers, &status)),
         };
+        reply::warn(&mut response, &origin.annotations.warnings());
         class.add_headers(response.headers_mut());
         response
     }
@@ -343,10 +345,11 @@ fn not_ready<B>(
 fn authenticator(
     registry: &Registry,
     revocations: &Revocations,
+    metrics: &Metrics,
     options: &Options,
 ) -> Result<Authenticator, Error> {
-    let authenticator =
-        Authenticator::new(registry.clone(), static_tokens(options)?, issuer(options)?, revocations.clone());
+    let (tokens, issuer, usage) = (static_tokens(options)?, issuer(options)?, metrics.tokens.clone());
+    let authenticator = Authenticator::new(registry.clone(), tokens, issuer, revocations.clone(), usage);
     let authenticator = authenticator.with(&options.delegated_authentication).map_err(Error::Options)?;
     if let Some(path) = &options.authentication_config {
         let read = jwt::Issuers::open(path, &options.service_account_issuers(), &options.http_proxy);

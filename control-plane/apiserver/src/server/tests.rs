@@ -79,7 +79,9 @@ async fn c12_an_unknown_token_is_rejected_only_with_a_quorum() {
             let request = http::Request::get(NAMESPACES).header("authorization", format!("Bearer {token}"));
             let request = request.body(Default::default()).unwrap();
             let response = Box::pin(server.chain.handle(&from, request)).await;
-            let review = Box::pin(token_review(authenticator, json!({"spec": {"token": token}}))).await;
+            let review =
+                Box::pin(token_review(authenticator, json!({"spec": {"token": token}}), &Default::default()))
+                    .await;
             assert_eq!(
                 (response.status().as_u16(), response.headers().contains_key("retry-after"), review.is_err()),
                 if is_stalled && needs_store { (503, true, true) } else { (401, false, false) },

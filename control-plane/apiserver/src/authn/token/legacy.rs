@@ -76,9 +76,21 @@ pub fn is_legacy(claims: &Claims) -> bool {
 
 /// Whether the Secret contains this token and has not been invalidated.
 pub(super) fn contains_token(secret: &Value, token: &str) -> bool {
+    has_token(secret, token) && meta::label(secret, INVALID_SINCE).is_none_or(str::is_empty)
+}
+
+fn has_token(secret: &Value, token: &str) -> bool {
     // Compare digests so that timing does not leak the stored token.
     digest(secret["data"]["token"].as_str().unwrap_or_default()) == digest(&STANDARD.encode(token))
-        && meta::label(secret, INVALID_SINCE).is_none_or(str::is_empty)
+}
+
+/// Whether this is a legacy token that only a label on its Secret makes invalid.
+pub fn is_invalidated(registry: &Registry, claims: &Claims, token: &str) -> bool {
+    let about = &claims.kubernetes;
+    let Some(secret) = about.secret.as_ref().filter(|_| is_legacy(claims)) else { return false };
+    let stored = super::bound::find(registry, "secrets", &about.namespace, &secret.name);
+    let stored = stored.and_then(|stored| stored.tree().ok()).unwrap_or_default();
+    has_token(&stored, token) && !contains_token(&stored, token)
 }
 
 /// Labels the Secret with today's date, so that administrators can find unused tokens.

@@ -6,6 +6,7 @@
 pub mod bound;
 pub mod cache;
 pub mod legacy;
+pub mod usage;
 
 use std::sync::{
     Arc,
