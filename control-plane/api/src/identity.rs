@@ -40,6 +40,8 @@ pub const CERTIFIED_ADDRESSES: &str = "kontiki.io/certified-addresses";
 pub const SOURCE_ADDRESS: &str = "kontiki.io/source-address";
 /// Annotation that marks a TokenRequest as requesting a legacy token for a [`TOKEN_SECRET_TYPE`] Secret.
 pub const LEGACY_TOKEN: &str = "kontiki.io/legacy-token";
+/// The deprecated annotation that limits the pods of a service account to the Secrets that it lists.
+pub const ENFORCE_MOUNTABLE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
 /// The user that reissues legacy tokens after a rotation of the signing key. Admission exempts it, so its
 /// name is [internal](is_internal).
 pub const TOKEN_ROTATION: &str = "system:kontiki:token-rotation";

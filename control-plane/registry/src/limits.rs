@@ -132,10 +132,10 @@ pub const STORE_REQUEST_MAX: Duration = Duration::from_secs(20);
 pub const BOOKMARK_PERIOD: Duration = Duration::from_secs(60);
 /// How long a request for an unknown resource waits for CRDs that are cached but not yet served.
 pub const DEFINITIONS_WAIT_MAX: Duration = Duration::from_secs(3);
-/// Maximum attempts to look up the service account of a newly created namespace during admission.
+/// Maximum attempts to look up the default service account of a new namespace during admission.
 pub const ACCOUNT_LOOKUPS_MAX: u32 = 10;
-/// Delay between service account lookups. The total is one second, as upstream.
-pub const ACCOUNT_LOOKUP_PAUSE: Duration = Duration::from_millis(100);
+/// Delay between service account lookups. Upstream waits 100 to 200 ms.
+pub const ACCOUNT_LOOKUP_PAUSE: Duration = Duration::from_millis(150);
 /// Maximum pods checked when a namespace's Pod Security level is tightened, as upstream.
 pub const NAMESPACE_PODS_CHECKED_MAX: usize = 3_000;
 

@@ -108,7 +108,10 @@ impl AdmissionPlugin for BuiltIn {
         match self {
             Self::NamespaceLifecycle => creates || request.is_for("", "namespaces"),
             Self::LimitRanger => writes("pods") || writes("persistentvolumeclaims"),
-            Self::ServiceAccount | Self::RuntimeClass => stores && request.is("", "pods", Operation::Create),
+            Self::ServiceAccount => {
+                writes("pods") && (creates || request.subresource() == "ephemeralcontainers")
+            }
+            Self::RuntimeClass => stores && request.is("", "pods", Operation::Create),
             Self::NodeRestriction => {
                 let user = request.user();
                 identity::node_of(&user.user, &user.groups).is_some()
@@ -159,7 +162,9 @@ impl AdmissionPlugin for BuiltIn {
             }
             Self::NamespaceLifecycle => namespace::exists(request).await?,
             Self::LimitRanger => limit_ranger::apply(request, object)?,
-            Self::ServiceAccount => service_account::apply(request, object).await?,
+            Self::ServiceAccount if request.operation() == Operation::Create => {
+                service_account::apply(request, object).await?
+            }
             Self::TaintNodesByCondition => taints::apply(request, object),
             Self::AlwaysPullImages => always_pull_images::apply(request, object),
             Self::Priority => priority::apply(request, object).await?,
@@ -179,6 +184,7 @@ impl AdmissionPlugin for BuiltIn {
     async fn validate(&self, request: &Request<'_>, object: &Value) -> Result<(), Status> {
         match self {
             Self::LimitRanger => limit_ranger::check(request, object),
+            Self::ServiceAccount => service_account::check(request, object).await,
             Self::NodeRestriction => restrict_node(request, object).await,
             Self::AlwaysPullImages => always_pull_images::check(request, object),
             Self::PodSecurity => pod_security::check(request, object).await,

@@ -1,6 +1,6 @@
-//! ServiceAccount: assigns a service account to each pod and mounts its token.
+//! ServiceAccount: assigns a service account to each pod, mounts its token, and restricts its Secrets.
 
-use api::{Status, pointer::Pointer as _};
+use api::{Status, identity::ENFORCE_MOUNTABLE_SECRETS, meta, pointer::Pointer as _};
 use serde_json::{Value, json};
 
 use super::Request;
@@ -41,6 +41,50 @@ pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), 
     Ok(())
 }
 
+/// Checks the final pod, when it is created or gets ephemeral containers: its service account must exist, and
+/// may restrict the Secrets that the pod uses.
+pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
+    let is_new = request.subresource().is_empty();
+    if is_new && references::is_mirror(pod) {
+        return check_mirror(request, pod);
+    }
+    let name = text(pod, "/spec/serviceAccountName");
+    if name.is_empty() {
+        let key = format!("{}/{}", request.namespace(), request.name());
+        return Err(request.forbid(&format!("no service account specified for pod {key}")));
+    }
+    let account = account(request, name).await?;
+    let is_enforced = matches!(
+        meta::annotation(&account, ENFORCE_MOUNTABLE_SECRETS),
+        Some("1" | "t" | "T" | "true" | "TRUE" | "True")
+    );
+    match is_enforced.then(|| unlisted_secret(pod, &account, is_new)).flatten() {
+        Some(secret) => Err(request.forbid(&format!(
+            "secret {secret:?} is not allowed because service account {name} does not reference that secret"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Returns a Secret that the pod uses although its service account does not list it. As upstream, projected
+/// volumes and the Secrets of storage drivers are not restricted.
+fn unlisted_secret<'a>(pod: &'a Value, account: &Value, is_new: bool) -> Option<&'a str> {
+    let unlisted = |list: &str, name: Option<&'a Value>| {
+        name?.as_str().filter(|name| !items(account.get(list)).any(|listed| text(listed, "/name") == *name))
+    };
+    let spec = &pod["spec"];
+    let lists: &[&str] = if is_new { &["initContainers", "containers"] } else { &["ephemeralContainers"] };
+    let variables = lists.iter().flat_map(|list| items(spec.get(*list))).flat_map(|container| {
+        let single = items(container.get("env")).map(|env| env.at("/valueFrom/secretKeyRef/name"));
+        single.chain(items(container.get("envFrom")).map(|source| source.at("/secretRef/name")))
+    });
+    let of_new = |list: &str| items(spec.get(list).filter(|_| is_new));
+    let volumes = of_new("volumes").map(|volume| volume.at("/secret/secretName"));
+    volumes.chain(variables).find_map(|name| unlisted("secrets", name)).or_else(|| {
+        of_new("imagePullSecrets").find_map(|secret| unlisted("imagePullSecrets", secret.get("name")))
+    })
+}
+
 /// Rejects a mirror pod that references a service account or Secret, regardless of who creates the pod,
 /// because its node would gain access to the referenced object. Mirror pods are not mutated.
 fn check_mirror(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
@@ -66,12 +110,13 @@ async fn account(request: &Request<'_>, name: &str) -> Result<Value, Status> {
             "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
         ))
     };
-    // Retry, because the controller may not have created a new namespace's service account yet.
-    for attempt in 0..limits::ACCOUNT_LOOKUPS_MAX {
+    // Retry, because the controller may not have created a new namespace's default service account yet.
+    let attempts = if name == "default" { limits::ACCOUNT_LOOKUPS_MAX } else { 1 };
+    for attempt in 0..attempts {
         if let Some(found) = request.find("", "serviceaccounts", request.namespace(), name).await? {
             return found.tree();
         }
-        if attempt + 1 < limits::ACCOUNT_LOOKUPS_MAX {
+        if attempt + 1 < attempts {
             tokio::time::sleep(limits::ACCOUNT_LOOKUP_PAUSE).await;
         }
     }

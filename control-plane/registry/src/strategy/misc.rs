@@ -104,6 +104,16 @@ impl Strategy for ServiceAccount {
             secret.retain(|field, _| field == "name");
         }
     }
+
+    fn warnings(&self, old: Option<&Value>, new: &Value) -> Vec<String> {
+        let key = api::identity::ENFORCE_MOUNTABLE_SECRETS;
+        let has_key = |account: &Value| api::meta::annotation(account, key).is_some();
+        let why = "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets";
+        Vec::from_iter(
+            (has_key(new) && !old.is_some_and(has_key))
+                .then(|| format!("metadata.annotations[{key}]: {why}")),
+        )
+    }
 }
 
 pub(super) struct IpAddress;

@@ -19,12 +19,47 @@ async fn a_service_account_must_exist() {
     let world = world().await;
     let mut object = pod("p");
     object["spec"]["serviceAccountName"] = json!("robot");
+    let started = tokio::time::Instant::now();
     let refused = world.create("pods", object).await.unwrap_err();
+    assert!(started.elapsed().as_millis() < 500, "only the default service account is awaited");
     assert_eq!(refused.reason, Some(Reason::Forbidden));
     assert_eq!(
         refused.message,
         "pods \"p\" is forbidden: error looking up service account d/robot: serviceaccount \"robot\" not found"
     );
+}
+
+#[tokio::test]
+async fn a_service_account_can_restrict_the_secrets_of_its_pods() {
+    let world = world().await;
+    let account = json!({"metadata": {"annotations": {"kubernetes.io/enforce-mountable-secrets": "True"}},
+        "secrets": [{"name": "listed"}], "imagePullSecrets": [{"name": "pull"}]});
+    let (target, patch) = (at("serviceaccounts", "default"), || PatchBody::Merge(account.clone()));
+    for warnings in [1, 0] {
+        assert_eq!(world.patch_as(&world.caller, &target, patch()).await.unwrap().warnings.len(), warnings);
+    }
+    world.read(&target).await.unwrap();
+    let importing =
+        |name: &str| json!([{"name": "x", "image": "i", "envFrom": [{"secretRef": {"name": name}}]}]);
+    let env = json!([{"name": "E", "valueFrom": {"secretKeyRef": {"name": "pull", "key": "k"}}}]);
+    for (field, value, code) in [
+        ("volumes", json!([{"name": "v", "secret": {"secretName": "other"}}]), Some(403)),
+        ("initContainers", importing("other"), Some(403)),
+        ("containers", json!([{"name": "c", "image": "i", "env": env}]), Some(403)),
+        ("imagePullSecrets", json!([{"name": "listed"}]), Some(403)),
+        ("containers", importing("listed"), None),
+    ] {
+        let mut object = pod("p");
+        object["spec"][field] = value;
+        assert_eq!(world.create("pods", object).await.err().map(|why| why.code), code, "{field}");
+    }
+    let ephemeral = at("pods", "p").subresource("ephemeralcontainers");
+    for (secret, code) in [("other", Some(403)), ("listed", None)] {
+        let mut containers = importing(secret);
+        containers[0]["name"] = json!("debug");
+        let patched = world.merge(&ephemeral, json!({"spec": {"ephemeralContainers": containers}})).await;
+        assert_eq!(patched.err().map(|why| why.code), code, "{secret}");
+    }
 }
 
 #[tokio::test]
