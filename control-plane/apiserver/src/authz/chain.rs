@@ -33,11 +33,6 @@ impl Default for Chain {
 }
 
 impl Chain {
-    /// Whether the chain includes the Node authorizer.
-    pub(super) fn has_node(&self) -> bool {
-        self.0.iter().any(|step| matches!(step, Step::Node))
-    }
-
     /// Parses an edited configuration. Only webhooks may be removed, because all servers can share the file,
     /// and nodes and controllers depend on the other authorizers.
     pub(super) fn reread(&self, text: &str) -> Result<Self, String> {

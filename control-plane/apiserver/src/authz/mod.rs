@@ -159,7 +159,6 @@ impl Authorizer {
             let decision = match (step, requester.node()) {
                 (Step::Node, Some(name)) => node::authorize(&self.registry, &self.graph, name, what),
                 (Step::Node, None) => continue,
-                (Step::Rbac, Some(_)) if node::bypasses_rbac(what) && chain.has_node() => continue,
                 (Step::Rbac, _) => self.policy.read().authorize(&requester.caller, what),
                 (Step::AlwaysAllow, _) => Decision::Allow(String::new()),
                 (Step::AlwaysDeny, _) => Decision::NoOpinion("Everything is forbidden.".into()),

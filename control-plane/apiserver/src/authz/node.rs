@@ -1,10 +1,9 @@
 //! The Node authorizer. Limits a node to its own Node object, its pods, and the objects those pods reference.
 //!
 //! Follows k8s.io/kubernetes plugin/pkg/auth/authorizer/node. References come from the pods in the watch
-//! cache, so they are as fresh as the watch that delivered the pod to the node. There are two differences
-//! from upstream. A node may read all Nodes and EndpointSlices, because its agent is also the service proxy
-//! and routes traffic between nodes. And RBAC cannot grant a node more access to the resources that this
-//! authorizer [governs](bypasses_rbac).
+//! cache, so they are as fresh as the watch that delivered the pod to the node. Unlike upstream, a node may
+//! read all Nodes and the objects that configure networking, because its agent is also the service proxy and
+//! routes traffic between nodes.
 
 use api::{GroupVersionResource, pointer::text, selector::FieldSelector};
 use registry::{Encoded, Registry};
@@ -14,20 +13,6 @@ use super::{Decision, ingress, node_graph::Graph};
 use crate::{authn::token::bound, request::Attributes};
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
-
-/// Whether RBAC is skipped for a node's access to this resource, so that no role can widen that access.
-pub fn bypasses_rbac(what: &Attributes) -> bool {
-    matches!(
-        (what.group.as_str(), what.resource.as_str()),
-        ("", "nodes" | "pods" | "secrets" | "configmaps" | "serviceaccounts")
-            | ("", "persistentvolumeclaims" | "persistentvolumes")
-            | ("certificates.k8s.io", "podcertificaterequests")
-            | ("coordination.k8s.io", "leases")
-            | ("kontiki.io", "volumetasks")
-            | ("storage.k8s.io", "csinodes" | "volumeattachments")
-            | ("resource.k8s.io", "resourceclaims" | "resourceslices")
-    )
-}
 
 /// Whether a node may get any object of this resource that does not exist, to confirm a deletion.
 pub(super) fn allows_missing(what: &Attributes) -> bool {
@@ -149,16 +134,16 @@ fn own_lease(name: &str, what: &Attributes) -> Decision {
 }
 
 fn own_pods(registry: &Registry, name: &str, what: &Attributes) -> Decision {
+    let pod = || bound::find(registry, "pods", &what.namespace, &what.name);
+    let is_own = || pod().is_some_and(|pod| field(&pod, "spec.nodeName") == name);
     match (what.verb.as_str(), what.subresource.as_str()) {
-        ("list" | "watch", "") if selects_node(&what.field_selector, name) => allow(),
+        ("list" | "watch", "") if selects_node(&what.field_selector, name) || is_own() => allow(),
         ("list" | "watch", "") => refuse("can only list/watch pods with spec.nodeName field selector"),
         ("create", "") => allow(),
-        ("get" | "delete", "") | ("update" | "patch", "status") | ("create", "eviction") => {
-            match bound::find(registry, "pods", &what.namespace, &what.name) {
-                Some(pod) if field(&pod, "spec.nodeName") != name => refuse(no_relationship(name)),
-                Some(_) | None => allow(),
-            }
-        }
+        ("get" | "delete", "") | ("update" | "patch", "status") | ("create", "eviction") => match pod() {
+            Some(pod) if field(&pod, "spec.nodeName") != name => refuse(no_relationship(name)),
+            Some(_) | None => allow(),
+        },
         _ => refuse(""),
     }
 }
@@ -252,10 +237,23 @@ fn authorize_referenced(registry: &Registry, graph: &Graph, name: &str, what: &A
     if found { allow() } else { refuse(no_relationship(name)) }
 }
 
-/// The CSI fields of a PersistentVolume that reference Secrets needed on the node.
-const IN_PERSISTENT_VOLUME: &[&str] = &["nodePublishSecretRef", "nodeStageSecretRef", "nodeExpandSecretRef"];
+/// The fields of a PersistentVolume's spec that name a Secret that the node needs, and its namespace. The
+/// namespace defaults to that of the claim.
+const IN_PERSISTENT_VOLUME: &[(&str, &str, &str)] = &[
+    ("azureFile", "secretName", "secretNamespace"),
+    ("cephfs/secretRef", "name", "namespace"),
+    ("cinder/secretRef", "name", "namespace"),
+    ("csi/nodeExpandSecretRef", "name", "namespace"),
+    ("csi/nodePublishSecretRef", "name", "namespace"),
+    ("csi/nodeStageSecretRef", "name", "namespace"),
+    ("flexVolume/secretRef", "name", "namespace"),
+    ("iscsi/secretRef", "name", "namespace"),
+    ("rbd/secretRef", "name", "namespace"),
+    ("scaleIO/secretRef", "name", "namespace"),
+    ("storageos/secretRef", "name", "namespace"),
+];
 
-/// Whether a CSI driver needs the Secret for a volume used by a pod on the node.
+/// Whether a storage driver needs the Secret for a volume used by a pod on the node.
 fn of_volume(registry: &Registry, graph: &Graph, node: &str, what: &Attributes) -> bool {
     let Some(volumes) = registry.cached(&GroupVersionResource::new("", "v1", "persistentvolumes")) else {
         return false;
@@ -264,14 +262,17 @@ fn of_volume(registry: &Registry, graph: &Graph, node: &str, what: &Attributes) 
     let has_name = |volume: &Encoded| {
         let json = volume.json.bytes();
         let text = std::str::from_utf8(&json).unwrap_or_default();
-        text.contains("SecretRef") && text.contains(&what.name)
+        ["SecretRef", "secretRef", "secretName"].iter().any(|field| text.contains(field))
+            && text.contains(&what.name)
     };
     let is_its = |volume: Value| {
-        let is_named = IN_PERSISTENT_VOLUME.iter().any(|role| {
-            let at = |field: &str| text(&volume, &format!("/spec/csi/{role}/{field}")).to_owned();
-            (at("namespace"), at("name")) == (what.namespace.clone(), what.name.clone())
-        });
         let at = |field: &str| text(&volume, &format!("/spec/claimRef/{field}"));
+        let is_named = IN_PERSISTENT_VOLUME.iter().any(|(source, name, namespace)| {
+            let given = |field: &str| text(&volume, &format!("/spec/{source}/{field}"));
+            let namespace =
+                Some(given(namespace)).filter(|given| !given.is_empty()).unwrap_or(at("namespace"));
+            namespace == what.namespace && given(name) == what.name
+        });
         let claim = at("name");
         is_named
             && !claim.is_empty()

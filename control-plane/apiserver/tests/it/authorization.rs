@@ -319,3 +319,21 @@ async fn a_review_is_decoded_like_other_objects() {
     assert_eq!(status["user"]["username"], "ann");
     assert_eq!(status["audiences"].as_array().unwrap().len(), 1, "{status}");
 }
+
+#[tokio::test]
+async fn a_node_watches_its_pod_by_name_and_reads_the_secrets_of_its_volumes() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    admin.post(ACCOUNTS, &named("ServiceAccount", "default")).await;
+    let mut volume = named("PersistentVolume", "v");
+    volume["spec"] = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],
+        "claimRef": {"namespace": "default", "name": "data"}, "azureFile": {"shareName": "s", "secretName": "key"}});
+    admin.create("/api/v1/persistentvolumes", &volume).await;
+    assert!(!node_may(&mut admin, "watch", "pods", "default/p").await);
+    let mut pod = pod_on("n1");
+    pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    admin.create(PODS, &pod).await;
+    wait_for("the pod", async || node_may(&mut admin, "watch", "pods", "default/p").await).await;
+    assert!(node_may(&mut admin, "get", "secrets", "default/key").await);
+    assert!(!node_may(&mut admin, "get", "secrets", "other/key").await);
+}

@@ -407,18 +407,19 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     }
     assert_eq!(n2.merge(local, mark(Some("n2")).to_string()).await.code, 403);
 
-    // RBAC can grant nodes other resources, but cannot widen access to those that the Node authorizer
-    // governs.
+    // RBAC can grant nodes more, but NodeRestriction still limits their writes.
     let rbac = "rbac.authorization.k8s.io";
     let role = json!({"apiVersion": format!("{rbac}/v1"), "kind": "ClusterRole", "metadata": {"name": "wide"},
-        "rules": [{"apiGroups": ["", "apps"], "resources": ["deployments", "pods", "secrets"], "verbs": ["*"]}]});
+        "rules": [{"apiGroups": ["", "apps"], "resources": ["deployments", "pods", "pods/binding", "secrets"], "verbs": ["*"]}]});
     admin.create(&format!("/apis/{rbac}/v1/clusterroles"), &role).await;
     admin.bind_cluster_role("wide", json!({"kind": "Group", "name": "system:nodes"})).await;
     let deployments = "/apis/apps/v1/deployments";
     wait_for("the role to count", async || n2.get(deployments).await.code == 200).await;
-    for closed in
-        ["/api/v1/pods".to_owned(), format!("{pods}/p"), secret("used"), "/api/v1/secrets".to_owned()]
-    {
-        assert_eq!(n2.get(&closed).await.code, 403, "{closed}");
-    }
+    assert_eq!(n2.get(&secret("used")).await.code, 200);
+    let binding =
+        json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "p"}, "target": {"name": "n2"}});
+    assert_eq!(n2.post(&format!("{pods}/p/binding"), &binding).await.code, 403);
+    assert_eq!(n2.delete(&format!("{pods}/p")).await.code, 403);
+    assert_eq!(n1.delete(&format!("{pods}/p")).await.code, 200);
+    assert_eq!(n1.merge(&format!("{pods}/p"), r#"{"metadata": {"labels": {"a": "b"}}}"#).await.code, 403);
 }

@@ -92,12 +92,14 @@ fn foreign_status(node: &str) -> String {
     format!("node {node:?} can only update pod status for pods with spec.nodeName set to itself")
 }
 
-/// Prevents a node from evicting pods on other nodes. Nodes have no permission to POST to other pod
-/// subresources.
+/// Prevents a node from binding pods, and from evicting pods on other nodes.
 pub(super) async fn check_posted(request: &Request<'_>) -> Result<(), Status> {
     let Some(node) = node_of(request) else { return Ok(()) };
-    if !request.is_for("", "pods") || request.subresource() != "eviction" {
+    if !request.is_for("", "pods") || request.operation() == Operation::Connect {
         return Ok(());
+    }
+    if request.subresource() != "eviction" {
+        return Err(request.forbid(&unexpected_subresource(request.subresource())));
     }
     let Some(pod) = request.find("", "pods", request.namespace(), request.name()).await? else {
         return Err(Status::not_found(&request.resource().group_resource(), request.name()));
@@ -221,14 +223,14 @@ fn pod(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<String>
             pod_status(node, request.old_object()?, new?)
         }
         (Operation::Update, "status") => Some(foreign_status(node)),
-        // A deletion that does not remove the pod immediately is stored as an update.
-        (Operation::Update, "") if assigned(request.old_object()) && meta::is_terminating(new?) => None,
-        // Nodes have no permission to connect to pods, so there is nothing to restrict.
+        (Operation::Update, "") => Some(format!("node {node:?} can only create and delete mirror pods")),
         (Operation::Connect, _) => None,
-        (Operation::Create | Operation::Update, other) => {
-            Some(format!("unexpected pod subresource {other:?}, only 'status' and 'eviction' are allowed"))
-        }
+        (Operation::Create | Operation::Update, other) => Some(unexpected_subresource(other)),
     }
+}
+
+fn unexpected_subresource(name: &str) -> String {
+    format!("unexpected pod subresource {name:?}, only 'status' and 'eviction' are allowed")
 }
 
 fn mirror_pod(request: &Request<'_>, node: &str, pod: &Value) -> Option<String> {
