@@ -209,6 +209,7 @@ impl Runtime {
             selinux: selinux.as_ref(),
             sandbox_context: &sandbox_context,
         };
+        let default_home = request.default_home();
         let (mut document, working_directory) = (request.specification()?, request.working_directory());
         let handler = sandbox.record.lock().handler.clone();
         cdi::inject(&mut document, &config, &handler, &self.options.cdi_spec_dirs)?;
@@ -245,6 +246,7 @@ impl Runtime {
             images,
             anonymous_volumes: anonymous_volumes(image, &directory)?,
             working_directory,
+            default_home,
             log: record.log_path.clone(),
             tty: config.tty,
             stdin: config.stdin,

@@ -25,7 +25,7 @@ use super::root_guard::RootGuard;
 use super::start_outcome::StartOutcome;
 use super::stdio::Stdio;
 use super::users::Owner;
-use super::{Shim, anonymous_volumes, mount_error, procfs};
+use super::{Shim, anonymous_volumes, home, mount_error, procfs};
 use crate::error::{Error, Result, chain};
 use crate::limits::{ATTACH_QUEUE_FRAMES_MAX, KILL_TIMEOUT, OUTPUT_DRAIN_TIMEOUT};
 use crate::seccomp::Filter;
@@ -311,6 +311,9 @@ impl Shim {
 
     fn plan(&self, params: &Create) -> Result<Plan> {
         let mut document: Spec = files::read_json(&params.bundle.join("config.json"))?;
+        if let Some(process) = document.process_mut() {
+            home::remove_default(process, params);
+        }
         let (root, label) = (&params.overlay.target, params.overlay.label.as_deref());
         let spec_mounts = document.mounts_mut().get_or_insert_default();
         resolve_parent_components(root, spec_mounts)?;

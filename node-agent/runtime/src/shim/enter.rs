@@ -225,13 +225,14 @@ fn enter(entry: Entry, container: File, has_tracer: bool) -> Result<u32> {
     // Set the OOM score before the command starts, or the command's first children would inherit the
     // shim's OOM protection.
     adjust_oom_score(std::process::id().cast_signed(), entry.oom_score_adj);
-    let process = Process(*entry.process);
+    let mut process = Process(*entry.process);
     process.transition()?.map_or(Ok(()), |transition| transition.request())?;
     // Open host files now, because they are unreachable from the container's mount namespace.
     let terminal = entry.terminal.as_deref().map(connect).transpose()?;
     let users = entry.users.as_ref().map(|users| UserNamespaceHandle::open(users, false)).transpose()?;
     entry.cgroups.join_container(&entry.cgroup, container.as_fd(), std::process::id())?;
     enter_namespaces(container)?;
+    super::home::add(&mut process.0);
     let has_terminal = terminal.is_some();
     if let Some(terminal) = terminal.map(open_terminal).transpose()? {
         let redirected =

@@ -60,7 +60,8 @@ impl Shim {
         let (filter, users) = (container.filter.clone(), self.config.users.clone());
         let terminal = socket.as_ref().map(|(path, _)| path.clone());
         let oom_score_adj = container.params.oom_score_adj;
-        let (cgroups, process) = (self.cgroups.clone(), params.process);
+        let (cgroups, mut process) = (self.cgroups.clone(), params.process);
+        super::home::remove_default(&mut process, &container.params);
         let entry = Entry { cgroups, cgroup, terminal, process, filter, users, oom_score_adj };
         let _starting = self.begin_start();
         let started = self.enter(&container.process(), entry, file("json"), streams).await;

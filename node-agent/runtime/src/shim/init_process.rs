@@ -163,9 +163,11 @@ fn unrestrict(process: &mut oci::Process) -> oci::Process {
 impl Executor for InitExecutor {
     fn exec(&self, _: &Spec) -> std::result::Result<(), ExecutorError> {
         let labelled = self.transition.as_deref().map_or(Ok(()), Transition::request);
+        let mut executor = self.clone();
+        super::home::add(&mut executor.process.0);
         let started = labelled.and_then(|()| match &self.joining {
-            None => self.run(),
-            Some(namespace) => self.start_inside(namespace),
+            None => executor.run(),
+            Some(namespace) => executor.start_inside(namespace),
         });
         let code = match started {
             Ok(()) => 0,

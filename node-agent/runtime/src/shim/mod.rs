@@ -16,6 +16,7 @@ pub mod client;
 mod container;
 mod enter;
 mod exec;
+mod home;
 mod init_process;
 mod io;
 mod labels;

@@ -118,6 +118,10 @@ pub struct Create {
     pub anonymous_volumes: AnonymousVolumes,
     /// The working directory, which is created in the root file system if missing.
     pub working_directory: String,
+    /// The spec's `HOME` entry, if it is only a default for older shims. The shim looks up the value for each
+    /// process instead, because a volume or the container may replace `/etc/passwd`.
+    #[serde(default)]
+    pub default_home: Option<String>,
     /// The log file. If `None`, output is discarded.
     pub log: Option<PathBuf>,
     /// Whether to allocate a terminal.

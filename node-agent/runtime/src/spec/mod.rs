@@ -171,6 +171,18 @@ impl Request<'_> {
         if chosen.starts_with('/') { chosen.to_string() } else { format!("/{chosen}") }
     }
 
+    /// Returns the environment entry for `HOME`, unless the image or the pod chose its value.
+    pub fn default_home(&self) -> Option<String> {
+        let of_image = self.image.env.iter().filter_map(|entry| entry.strip_prefix("HOME="));
+        let given = self.config.envs.iter().filter(|env| env.key == "HOME").map(|env| env.value.as_str());
+        let is_default = of_image.chain(given).next_back().is_none_or(str::is_empty);
+        is_default.then(|| format!("HOME={}", self.home()))
+    }
+
+    fn home(&self) -> &str {
+        if self.user.home.is_empty() { "/" } else { &self.user.home }
+    }
+
     fn environment(&self) -> Vec<String> {
         let mut defaults: Vec<String> = vec![DEFAULT_PATH.into()];
         if !self.sandbox_context.hostname.is_empty() {
@@ -179,7 +191,7 @@ impl Request<'_> {
         if self.config.tty {
             defaults.push("TERM=xterm".into());
         }
-        let home = if self.user.home.is_empty() { "/" } else { self.user.home.as_str() };
+        let home = self.home();
         defaults.push(format!("HOME={home}"));
         let given = self.config.envs.iter().map(|env| format!("{}={}", env.key, env.value));
         let (mut all, mut positions) = (Vec::new(), HashMap::new());

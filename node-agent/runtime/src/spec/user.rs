@@ -113,6 +113,12 @@ impl Accounts {
     }
 }
 
+/// Returns the home directory of `uid` in the contents of `/etc/passwd`, or `/` if it has none.
+pub fn home_of(uid: u32, passwd: &str) -> &str {
+    let home = Account::Id(uid.into()).entry(passwd).and_then(|fields| fields.get(5).copied());
+    home.filter(|home| !home.is_empty() && !home.contains('\0')).unwrap_or("/")
+}
+
 /// Splits `/etc/passwd` or `/etc/group` into fields. Like glibc, skips comments and indentation.
 fn entries(file: &str) -> impl Iterator<Item = Vec<&str>> {
     file.lines().map(str::trim).filter(|line| !line.starts_with('#')).map(|line| line.split(':').collect())

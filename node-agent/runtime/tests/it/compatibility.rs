@@ -443,3 +443,23 @@ fn the_first_match_in_the_path_decides_and_must_be_absolute() {
         }
     });
 }
+
+#[test]
+fn the_default_home_follows_the_current_passwd_file() {
+    in_a_pod("home", async |node, pod| {
+        let mounts = vec![host_mount("/etc/passwd", &node.path("passwd"))];
+        let config = |name, script| ContainerConfig { mounts: mounts.clone(), ..shell(name, script) };
+        std::fs::write(node.path("passwd"), "root:x:0:0::/first:/bin/sh\n").unwrap();
+        let envs = vec![KeyValue { key: "HOME".into(), value: "/".into() }];
+        for config in [
+            config("init", "test $HOME = /first"),
+            ContainerConfig { envs, ..config("set", "test $HOME = /") },
+        ] {
+            assert_eq!(node.run_to_exit(pod, config).await.exit_code, 0);
+        }
+        let id = node.run_container(pod, config("main", "sleep 1000")).await;
+        let script = "echo root:x:0:0::/second:/bin/sh >/etc/passwd";
+        assert_eq!(node.exec(&id, &["sh", "-c", script]).await.1, 0);
+        assert_eq!(node.exec(&id, &["sh", "-c", "echo $HOME"]).await, ("/second\n".into(), 0));
+    });
+}
