@@ -287,7 +287,7 @@ impl Registry {
         verbs::delete::delete(Call { core: &self.core, caller, target, options }, delete_options).await
     }
 
-    /// Deletes all matching objects and returns them.
+    /// Deletes all matching objects. Returns them and the warnings for the client.
     #[boxed]
     pub async fn delete_collection(
         &self,
@@ -296,7 +296,7 @@ impl Registry {
         options: &ListOptions,
         delete_options: Value,
         write: &WriteOptions,
-    ) -> Result<Listed, Status> {
+    ) -> Result<(Listed, Vec<String>), Status> {
         self.check_present()?;
         verbs::delete_collection::delete_collection(&self.core, caller, scope, options, delete_options, write)
             .await
@@ -304,7 +304,7 @@ impl Registry {
 
     /// Runs admission for a connect request such as `pods/exec`, before the connection is opened. `options`
     /// is an object of the subresource's kind, such as `PodExecOptions`. Returns the mutated options, with
-    /// which the caller must open the connection.
+    /// which the caller must open the connection, and the warnings for the client.
     #[boxed]
     pub async fn admit_connect(
         &self,
@@ -312,7 +312,7 @@ impl Registry {
         target: &Target,
         options: Value,
         audit: AuditAnnotations,
-    ) -> Result<Value, Status> {
+    ) -> Result<(Value, Vec<String>), Status> {
         self.check_present()?;
         let write = WriteOptions { audit, ..WriteOptions::default() };
         verbs::unstored_requests::connect(Call { core: &self.core, caller, target, options: &write }, options)

@@ -47,11 +47,17 @@ impl Admitted {
     }
 }
 
-/// Runs admission for a connect request.
-pub async fn admit(authorized: &Authorized<'_>, context: &Context) -> Result<Admitted, Status> {
+/// Runs admission for a connect request, and appends its warnings to `warnings`.
+pub async fn admit(
+    authorized: &Authorized<'_>,
+    context: &Context,
+    warnings: &mut Vec<String>,
+) -> Result<Admitted, Status> {
     let what = &context.what;
-    let options = options(&what.resource, &what.subresource, &context.query, &what.rest)?;
-    let mut options = authorized.connect(options).await?;
+    let path = (!what.rest.is_empty() || what.path.ends_with('/')).then_some(what.rest.as_str());
+    let options = options(&what.resource, &what.subresource, &context.query, path)?;
+    let (mut options, admission_warnings) = authorized.connect(options).await?;
+    warnings.extend(admission_warnings);
     // A patch may clear a field by setting it to null.
     if let Some(fields) = options.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
@@ -60,7 +66,11 @@ pub async fn admit(authorized: &Authorized<'_>, context: &Context) -> Result<Adm
         .map_err(|why| Status::internal(format!("admission returned invalid options: {why}")))
 }
 
-fn options(resource: &str, subresource: &str, params: &Query, path: &str) -> Result<Value, Status> {
+/// Builds the options object. `path` is the part after the subresource and its slash, if there is a slash.
+fn options(resource: &str, subresource: &str, params: &Query, path: Option<&str>) -> Result<Value, Status> {
+    if params.get("dryRun").is_some() {
+        return Err(Status::bad_request("dryRun is not supported"));
+    }
     let kind = match (resource, subresource) {
         (_, "attach") => "PodAttachOptions",
         (_, "exec") => "PodExecOptions",
@@ -71,7 +81,11 @@ fn options(resource: &str, subresource: &str, params: &Query, path: &str) -> Res
     };
     let mut options = json!({"kind": kind, "apiVersion": "v1"});
     match subresource {
-        "proxy" => options["path"] = format!("/{}", query::decode(path, false)).into(),
+        "proxy" => {
+            if let Some(path) = path {
+                options["path"] = format!("/{}", query::decode(path, false)).into();
+            }
+        }
         "portforward" => {
             let ports = params.all("ports").flat_map(|ports| ports.split(','));
             let ports = ports
@@ -124,8 +138,23 @@ mod tests {
                 json!({"kind": "ServiceProxyOptions", "apiVersion": "v1", "path": "/a/b"}),
             ),
         ] {
-            assert_eq!(options(resource, subresource, &Query::parse(query), "a/%62").unwrap(), expected);
+            assert_eq!(
+                options(resource, subresource, &Query::parse(query), Some("a/%62")).unwrap(),
+                expected
+            );
         }
-        assert_eq!(options("pods", "portforward", &Query::parse("ports=80,x"), "").unwrap_err().code, 400);
+        assert_eq!(options("pods", "portforward", &Query::parse("ports=80,x"), None).unwrap_err().code, 400);
+    }
+
+    #[test]
+    fn a_proxy_request_without_a_slash_has_no_path() {
+        let path = |rest| options("pods", "proxy", &Query::parse(""), rest).unwrap()["path"].take();
+        assert_eq!([path(None), path(Some(""))], [Value::Null, json!("/")]);
+    }
+
+    #[test]
+    fn a_connect_request_cannot_be_a_dry_run() {
+        let refused = options("pods", "exec", &Query::parse("command=rm&dryRun=All"), None).unwrap_err();
+        assert_eq!((refused.code, refused.message.as_str()), (400, "dryRun is not supported"));
     }
 }

@@ -20,21 +20,42 @@ use serde_json::Value;
 use tonic::body::Body as RequestBody;
 
 use self::node::NodeClient;
-use crate::{context::Context, execute::Authorized, reply::Reply};
+use crate::{
+    context::Context,
+    execute::Authorized,
+    reply::{self, Reply},
+};
 
-/// Routes a request to the handler for its subresource.
+/// Serves a request. The warnings of admission are returned even if the connection then fails.
 pub async fn dispatch(
     nodes: &NodeClient,
     authorized: &Authorized<'_>,
     context: &Context,
     request: Request<RequestBody>,
 ) -> Reply {
+    let mut warnings = Vec::new();
+    let mut response = match route(nodes, authorized, context, request, &mut warnings).await {
+        Err(status) if !warnings.is_empty() => reply::status(&status),
+        outcome => outcome?,
+    };
+    reply::warn(&mut response, &warnings);
+    Ok(response)
+}
+
+/// Routes a request to the handler for its subresource.
+async fn route(
+    nodes: &NodeClient,
+    authorized: &Authorized<'_>,
+    context: &Context,
+    request: Request<RequestBody>,
+    warnings: &mut Vec<String>,
+) -> Reply {
     let what = &context.what;
     match (what.resource.as_str(), what.subresource.as_str()) {
         ("pods", "log") => pod::log(nodes, context, request).await,
         ("pods", "exec" | "attach" | "portforward") => {
             authorized.require_create().await?;
-            let options = admission::admit(authorized, context).await?;
+            let options = admission::admit(authorized, context, warnings).await?;
             pod::stream(nodes, context, &options, request).await
         }
         ("pods" | "services", "proxy") => {
@@ -43,7 +64,7 @@ pub async fn dispatch(
             if context.what.verb != "get" && tunnel::is_upgrade(request.headers()) {
                 authorized.require_create().await?;
             }
-            let path = admission::admit(authorized, context).await?.encoded_path(&what.rest);
+            let path = admission::admit(authorized, context, warnings).await?.encoded_path(&what.rest);
             match what.resource.as_str() {
                 "pods" => proxy::pod(nodes, context, &path, request).await,
                 _ => proxy::service(nodes, context, &path, request).await,
@@ -55,7 +76,7 @@ pub async fn dispatch(
             if tunnel::is_upgrade(request.headers()) {
                 authorized.require_create().await?;
             }
-            let path = admission::admit(authorized, context).await?.encoded_path(&what.rest);
+            let path = admission::admit(authorized, context, warnings).await?.encoded_path(&what.rest);
             proxy::node(nodes, context, &path, request).await
         }
         _ => Err(Status::no_such_resource()),

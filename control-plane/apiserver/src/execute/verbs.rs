@@ -245,16 +245,17 @@ impl Authorized<'_> {
         check_delete_options(&body)?;
         let options = WriteOptions { audit: self.audit.annotations(), ..options };
         let _reading = self.enter_list(&scope, selection).await?;
-        let listed =
+        let (listed, warnings) =
             self.registry.delete_collection(&requester.caller, &scope, selection, body, &options).await?;
         self.record_list(&listed);
         let bytes = listed.items.iter().map(|item| item.json.len()).sum();
         let memory = self.executor.inflight.hold_list(requester, bytes).ok();
-        Ok(memory.map(|memory| List { listed, warnings: Vec::new(), memory }))
+        Ok(memory.map(|memory| List { listed, warnings, memory }))
     }
 
-    /// Runs admission for a connect request, such as `pods/exec`, and returns the mutated options.
-    pub async fn connect(&self, options: Value) -> Result<Value, Status> {
+    /// Runs admission for a connect request, such as `pods/exec`, and returns the mutated options and the
+    /// warnings.
+    pub async fn connect(&self, options: Value) -> Result<(Value, Vec<String>), Status> {
         let Request { requester, what, .. } = self.request;
         self.registry
             .admit_connect(&requester.caller, &what.target(), options, self.audit.annotations())

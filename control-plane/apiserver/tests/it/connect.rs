@@ -128,3 +128,30 @@ async fn exec_requires_create_permission_even_with_get() {
     assert_eq!(refused.code, 403);
     assert!(refused.message().contains("cannot create resource \"pods/exec\""), "{}", refused.message());
 }
+
+#[tokio::test]
+async fn connect_and_delete_collection_requests_return_the_warnings_of_admission() {
+    const GROUP: &str = "/apis/admissionregistration.k8s.io/v1";
+    let cluster = Cluster::start().await;
+    let mut admin = pod(&cluster).await;
+    let rule = json!({"operations": ["CONNECT", "DELETE"], "apiGroups": [""], "apiVersions": ["v1"],
+        "resources": ["configmaps", "pods/proxy"]});
+    let policy = json!({"metadata": {"name": "w"}, "spec": {"matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "false", "message": "careful"}]}});
+    admin.create(&format!("{GROUP}/validatingadmissionpolicies"), &policy).await;
+    let bindings = format!("{GROUP}/validatingadmissionpolicybindings");
+    let spec = json!({"policyName": "w", "validationActions": ["Warn"]});
+    admin.create(&bindings, &json!({"metadata": {"name": "w"}, "spec": spec})).await;
+    admin.get(&bindings).await;
+    let config_maps = "/api/v1/namespaces/default/configmaps";
+    for name in ["a", "b"] {
+        admin.create(config_maps, &named("ConfigMap", name)).await;
+    }
+    // The pod has no IP address, so the proxy request fails after admission.
+    for (method, path) in [(Method::GET, format!("{POD}/proxy")), (Method::DELETE, config_maps.to_owned())] {
+        let response = cluster.admin().await.open(method, &path, "", "").await;
+        let warnings: Vec<_> = response.headers().get_all("warning").iter().collect();
+        assert_eq!(warnings.len(), 1, "{path}: {warnings:?}");
+        assert!(warnings[0].to_str().unwrap().contains("careful"), "{path}: {warnings:?}");
+    }
+}

@@ -97,5 +97,6 @@ async fn delete_all(core: &Core, row: &Resource) -> Result<usize, Status> {
     let (caller, list, write) = (server_identity(), ListOptions::default(), WriteOptions::default());
     let found =
         verbs::delete_collection::delete_collection(core, &caller, &scope, &list, Value::Null, &write);
-    Ok(found.await?.items.len())
+    let (deleted, _warnings) = found.await?;
+    Ok(deleted.items.len())
 }

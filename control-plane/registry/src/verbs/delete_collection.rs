@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::{Call, Core, delete, list};
 use crate::{
+    admission::Warnings,
     contract::{Caller, ListOptions, Listed, WriteOptions},
     limits,
     strategy::rules::items,
@@ -23,7 +24,7 @@ pub(crate) async fn delete_collection(
     options: &ListOptions,
     delete_options: Value,
     write: &WriteOptions,
-) -> Result<Listed, Status> {
+) -> Result<(Listed, Vec<String>), Status> {
     let row = core.row(scope)?;
     row.require_verb("deletecollection")?;
     let parsed_options = delete::ParsedOptions::parse(&delete_options)?;
@@ -33,18 +34,20 @@ pub(crate) async fn delete_collection(
     // Acquire the concurrency permit for large requests now. Waiting for it later would suspend in-flight
     // deletions while they hold locks, and their webhook calls could time out.
     crate::offload::report_size(listed.items.iter().map(|object| object.json.len()).max().unwrap_or(0)).await;
-    let (row, parsed_options, write) = (&row, &parsed_options, &write);
+    let (row, parsed_options, write, warnings) = (&row, &parsed_options, &write, &Warnings::default());
     stream::iter(listed.items.iter().cloned())
         .map(|object| async move {
             let target = Target::new(scope.resource.clone(), &object.namespace, &object.name);
             let call = Call { core, caller, target: &target, options: write };
             match delete::delete_object(call, row, parsed_options).await {
-                Err(status) if !status.is(Reason::NotFound) => Err(status),
-                Ok(_) | Err(_) => Ok(()),
+                Ok(deletion) => deletion.warnings.into_iter().for_each(|warning| warnings.record(warning)),
+                Err(status) if status.is(Reason::NotFound) => {}
+                Err(status) => return Err(status),
             }
+            Ok(())
         })
         .buffer_unordered(limits::DELETE_BATCH)
         .try_collect::<()>()
         .await?;
-    Ok(listed)
+    Ok((listed, warnings.take()))
 }

@@ -37,9 +37,11 @@ pub(super) fn done(warnings: Vec<String>) -> Result<Written, Status> {
 }
 
 /// See [`crate::Registry::admit_connect`].
-pub(crate) async fn connect(call: Call<'_>, options: Value) -> Result<Value, Status> {
+pub(crate) async fn connect(call: Call<'_>, options: Value) -> Result<(Value, Vec<String>), Status> {
     let row = call.core.row(&call.target.scope)?;
-    admit(call, &row, Operation::Connect, options, &mut Vec::new()).await
+    let mut warnings = Vec::new();
+    let options = admit(call, &row, Operation::Connect, options, &mut warnings).await?;
+    Ok((options, warnings))
 }
 
 /// See [`crate::Registry::admit_token_request`].

@@ -205,7 +205,7 @@ async fn a_collection_is_deleted_by_selector() {
     }
     let options = ListOptions { label_selector: "n in (0,1)".into(), ..Default::default() };
     let scope = scope("configmaps");
-    let deleted = world
+    let (deleted, _) = world
         .registry
         .delete_collection(&world.caller, &scope, &options, Value::Null, &WriteOptions::default())
         .await

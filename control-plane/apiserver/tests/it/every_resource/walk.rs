@@ -137,6 +137,8 @@ impl Walk {
 
     async fn by_rest(&mut self, cluster: &Cluster, request: Request<'_>) -> Result<(), Status> {
         let Request { entry, verb, body, manager, dry_run } = request;
+        // A connect request cannot be a dry run.
+        let dry_run = dry_run && !entry.is_stream();
         let options = format!("fieldManager={manager}{}", if dry_run { "&dryRun=All" } else { "" });
         let one = format!("{}?{options}", entry.path());
         let all = format!("{}?{options}", entry.collection());
