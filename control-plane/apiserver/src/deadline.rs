@@ -17,6 +17,19 @@ use tokio::time::{Instant, Sleep};
 
 use crate::{lifecycle::Lifecycle, limits, reply::BoxError};
 
+tokio::task_local! {
+    /// The deadline of the request that the current task is executing.
+    pub static CURRENT: Instant;
+}
+
+/// Shortens `timeout` to the time that the current request has left, rounded up to whole seconds.
+pub fn within_request(timeout: Duration) -> Duration {
+    let Ok(left) = CURRENT.try_with(|deadline| deadline.duration_since(Instant::now())) else {
+        return timeout;
+    };
+    timeout.min(Duration::from_secs(left.as_secs() + u64::from(left.subsec_nanos() > 0)))
+}
+
 /// Returns the request timeout for a `timeout` query parameter. A client can shorten the server's limit but
 /// not extend it.
 pub fn request_timeout(timeout: Option<&str>) -> Result<Duration, Status> {

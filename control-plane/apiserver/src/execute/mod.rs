@@ -360,7 +360,7 @@ impl Executor {
         deadline: Instant,
         work: impl Future<Output = Result<T, Status>>,
     ) -> impl Future<Output = Result<T, Status>> {
-        tokio::time::timeout_at(deadline, work).map(|outcome| {
+        tokio::time::timeout_at(deadline, deadline::CURRENT.scope(deadline, work)).map(|outcome| {
             outcome.unwrap_or_else(|_| {
                 self.metrics.timed_out.inc();
                 Err(Status::timeout("request did not complete within the allotted timeout"))

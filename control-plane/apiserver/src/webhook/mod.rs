@@ -114,7 +114,7 @@ impl Webhooks for Caller {
     async fn call(&self, config: &Value, body: Bytes, timeout: Duration) -> Result<Bytes, CallError> {
         let destination =
             Destination::read(config).map_err(|why| CallError::Unreachable { url: String::new(), why })?;
-        let url = destination.url(timeout);
+        let url = destination.url(crate::deadline::within_request(timeout));
         match tokio::time::timeout(timeout, self.post(&destination, &url, body)).await {
             Ok(response) => response,
             Err(_) => Err(CallError::Timeout { url }),

@@ -116,3 +116,26 @@ async fn discovery_names_a_custom_resource_only_once_it_is_established() {
     let mut conditions = found["status"]["conditions"].as_array().into_iter().flatten();
     assert!(conditions.any(|has| has["type"] == "Established" && has["status"] == "True"), "{found}");
 }
+
+#[tokio::test]
+async fn a_webhook_is_told_the_shorter_of_its_own_timeout_and_the_timeout_of_the_request() {
+    let cluster = Cluster::start().await;
+    let issued = cluster.authority.issue_server("webhook", &[], &[], &[[127, 0, 0, 1].into()]).unwrap();
+    let (sender, mut queries) = mpsc::unbounded_channel();
+    let respond = move |request: Request<Incoming>, _| {
+        _ = sender.send(request.uri().query().unwrap_or_default().to_owned());
+        judge(request)
+    };
+    let address = https::serve(&issued, None, respond).await;
+    let mut patient = configuration("a", address, Some(cluster.authority.certificate()));
+    patient["webhooks"][0]["timeoutSeconds"] = 30.into();
+    let mut admin = cluster.admin().await;
+    admin.create(CONFIGURATIONS, &patient).await;
+    admin.get(CONFIGURATIONS).await;
+    for (timeout, expected) in [("50s", 30..=30), ("20s", 10..=20)] {
+        admin.post(&format!("{MAPS}?timeout={timeout}"), &named("ConfigMap", "bad")).await;
+        let query = queries.try_recv().unwrap();
+        let seconds: u64 = query.trim_start_matches("timeout=").trim_end_matches('s').parse().unwrap();
+        assert!(expected.contains(&seconds), "{timeout}: {query}");
+    }
+}
