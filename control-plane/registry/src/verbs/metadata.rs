@@ -65,8 +65,9 @@ pub(super) fn keep_identity(before: &Value, after: &mut Value) {
     }
 }
 
-/// Removes duplicate owner references. Returns a warning if there were any.
-pub(super) fn drop_repeated_owners(object: &mut Value) -> Option<String> {
+/// Removes duplicate owner references. Returns a warning if there were any, which blames mutating admission
+/// if `is_mutated`.
+pub(super) fn drop_repeated_owners(object: &mut Value, is_mutated: bool) -> Option<String> {
     let owners = object.at_mut("/metadata/ownerReferences")?.as_array_mut().filter(|all| all.len() > 1)?;
     let (mut seen, mut repeated) = (std::collections::BTreeSet::new(), Vec::new());
     owners.retain(|owner| {
@@ -76,9 +77,32 @@ pub(super) fn drop_repeated_owners(object: &mut Value) -> Option<String> {
         }
         is_first
     });
+    let when = if is_mutated { " after mutating admission happens" } else { "" };
     (!repeated.is_empty()).then(|| {
-        format!(".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}", repeated.join(", "))
+        format!(".metadata.ownerReferences contains duplicate entries{when}; API server dedups owner references in 1.20+, and may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}", repeated.join(", "))
     })
+}
+
+/// Restores the managed fields if a mutation has made them invalid, and then returns a warning.
+pub(super) fn restore_invalid_managers(before: &Value, after: &mut Value) -> Option<String> {
+    let entries = after["metadata"].get("managedFields")?;
+    if before["metadata"].get("managedFields") == Some(entries) {
+        return None;
+    }
+    let why = entries.as_array()?.iter().find_map(|entry| {
+        if !matches!(entry["operation"].as_str(), Some("Apply" | "Update")) {
+            Some("operation must be `Apply` or `Update`")
+        } else if entry["apiVersion"].as_str().is_none_or(str::is_empty) {
+            Some("apiVersion must not be empty")
+        } else {
+            (entry["fieldsType"] != "FieldsV1").then_some("fieldsType must be `FieldsV1`")
+        }
+    })?;
+    copy(before, after, &["metadata", "managedFields"]);
+    Some(format!(
+        ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated \
+         mutating admission controller; please fix your requests: {why}"
+    ))
 }
 
 /// Sets a new object's UID, creation timestamp and generation.

@@ -56,6 +56,9 @@ impl Core {
             }
         };
         decode::after_mutation(through, &mut viewed)?;
+        if let Some(warning) = metadata::restore_invalid_managers(before, &mut viewed) {
+            request.warn(&warning);
+        }
         if row.is_custom() && through.version != row.version {
             viewed = self.as_version(row, viewed, &row.api_version()).await?;
             decode::after_mutation(row, &mut viewed)?;

@@ -477,3 +477,35 @@ async fn a_webhook_after_a_hanging_one_can_still_reject_a_node() {
     let why = result.map(drop).unwrap_err();
     assert!(why.message.contains("deny.x.io"), "{why}");
 }
+
+#[tokio::test]
+async fn metadata_that_a_webhook_damages_is_repaired_with_a_warning() {
+    fn owner() -> Value {
+        json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "u"})
+    }
+    let (world, _) = with(|_, request| match request["name"].as_str().unwrap() {
+        "owners" => patch(&json!([{"op": "add", "path": "/metadata/ownerReferences/-", "value": owner()}])),
+        "managers" => {
+            patch(&json!([{"op": "add", "path": "/metadata/managedFields", "value": [{"manager": "x"}]}]))
+        }
+        _ => allow(),
+    })
+    .await;
+    configure(&world, "mutating", "m", json!([webhook("m", &["configmaps"], json!({}))])).await;
+    for (name, owners, expected) in [
+        ("client", 2, "ownerReferences contains duplicate entries;"),
+        ("owners", 1, "ownerReferences contains duplicate entries after mutating admission"),
+        ("managers", 1, "managedFields was in an invalid state after admission"),
+    ] {
+        let object = json!({"metadata": {"name": name, "ownerReferences": vec![owner(); owners]}});
+        let written = world
+            .registry
+            .create(&world.caller, &at("configmaps", ""), object, &World::strict())
+            .await
+            .unwrap();
+        assert!(matches!(&written.warnings[..], [only] if only.contains(expected)), "{:?}", written.warnings);
+        let stored: Value = serde_json::from_slice(&written.json).unwrap();
+        assert_eq!(stored["metadata"]["ownerReferences"], json!([owner()]), "{name}");
+        assert_ne!(stored["metadata"]["managedFields"][0]["manager"], "x", "{name}");
+    }
+}
