@@ -384,9 +384,10 @@ async fn webhooks_annotate_the_audit_record() {
         let all = options.audit.all();
         assert_eq!(all["say.x.io/why"], "because");
         assert_eq!(all["failed-open.validating.webhook.admission.k8s.io/round_0_index_1"], "down.x.io");
-        let mutation: Value =
-            serde_json::from_str(&all["mutation.webhook.admission.k8s.io/round_0_index_0"]).unwrap();
-        assert_eq!(mutation, json!({"configuration": "m", "webhook": "add.x.io", "mutated": true}));
+        assert_eq!(
+            all["mutation.webhook.admission.k8s.io/round_0_index_0"],
+            r#"{"configuration":"m","webhook":"add.x.io","mutated":true}"#
+        );
         assert_eq!(all.contains_key("patch.webhook.admission.k8s.io/round_0_index_0"), with_contents);
     }
 }

@@ -126,8 +126,7 @@ impl Mutation {
             let key = format!("mutation.webhook.admission.k8s.io/{call}");
             request.write_options().audit.add(&key, || {
                 let mutated = matches!(outcome, Ok(true));
-                json!({"configuration": webhook.configuration, "webhook": webhook.name, "mutated": mutated})
-                    .to_string()
+                audit_value(webhook, &format!(r#""mutated":{mutated}"#))
             });
             let has_changed = match outcome {
                 Ok(has_changed) => has_changed,
@@ -171,14 +170,24 @@ async fn change(
     let audit = &subject.request.write_options().audit;
     if audit.includes_contents() {
         audit.add(&format!("patch.webhook.admission.k8s.io/{call}"), || {
-            let patch: Option<Value> = response.patch.as_deref().and_then(|text| api::json::from_slice(text).ok());
-            json!({"configuration": webhook.configuration, "webhook": webhook.name, "patch": patch, "patchType": "JSONPatch"})
-                .to_string()
+            let patch: Option<Value> =
+                response.patch.as_deref().and_then(|text| api::json::from_slice(text).ok());
+            audit_value(webhook, &format!(r#""patch":{},"patchType":"JSONPatch""#, patch.unwrap_or_default()))
         });
     }
     let has_changed = after != *object;
     *object = after;
     Ok(has_changed)
+}
+
+/// Renders an audit annotation about a webhook, with further JSON `members`. The keys are in upstream's order,
+/// because audit pipelines match the text.
+fn audit_value(webhook: &Webhook, members: &str) -> String {
+    format!(
+        r#"{{"configuration":{},"webhook":{},{members}}}"#,
+        json!(webhook.configuration),
+        json!(webhook.name)
+    )
 }
 
 /// Calls all matching validating webhooks. `object` is null if the request has none.
