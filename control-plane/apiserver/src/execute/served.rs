@@ -50,6 +50,10 @@ pub async fn find(registry: &Registry, what: &Attributes) -> Result<Arc<Resource
     if serves(&row, what) {
         return Ok(row);
     }
+    // A resource that is only posted to, such as `bindings`, has no paths for single objects.
+    if !what.name.is_empty() && what.subresource.is_empty() && !row.serves("get") {
+        return Err(Status::no_such_resource());
+    }
     let mut status = Status::method_not_allowed(&row.group_resource(), &what.verb);
     status.message = "the server does not allow this method on the requested resource".into();
     Err(status)

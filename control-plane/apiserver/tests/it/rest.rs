@@ -70,7 +70,7 @@ async fn an_object_supports_all_verbs() {
 async fn malformed_requests_get_upstream_status_codes() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    let table: [(Method, &str, &str, Vec<u8>, u16); 12] = [
+    let table: [(Method, &str, &str, Vec<u8>, u16); 14] = [
         (Method::POST, CONFIG_MAPS, "application/json", b"{".to_vec(), 400),
         (Method::POST, CONFIG_MAPS, "application/json", b"[]".to_vec(), 400),
         (Method::POST, CONFIG_MAPS, "application/yaml", b"a: [".to_vec(), 400),
@@ -80,6 +80,8 @@ async fn malformed_requests_get_upstream_status_codes() {
         (Method::GET, "/api/v1/nothing", "", vec![], 404),
         (Method::GET, "/apis/none/v1", "", vec![], 404),
         (Method::GET, "/api/v1/namespaces/%2e%2e/pods", "", vec![], 404),
+        (Method::GET, "/api/v1/namespaces/default/bindings/a", "", vec![], 404),
+        (Method::GET, "/api/v1/namespaces/default/bindings", "", vec![], 405),
         (Method::PUT, CONFIG_MAPS, "application/json", b"{}".to_vec(), 405),
         (Method::POST, "/version", "", vec![], 405),
         (Method::GET, "/api/v1/pods?limit=x", "", vec![], 400),
