@@ -41,6 +41,9 @@ pub struct Readiness {
     /// Whether the server is listening on the port that it shares with other servers on this machine. `None`
     /// if no such port is configured.
     pub shared_port: Option<AtomicBool>,
+    /// Whether the default roles, bindings and Services have yet to be created. Only the health checks wait
+    /// for them.
+    pub lacks_defaults: AtomicBool,
     /// Canceled when shutdown starts.
     pub closing: CancellationToken,
 }

@@ -50,11 +50,8 @@ pub(super) fn spawn(
             stop.run_until_cancelled(replicas.majority(member)).await;
         }
         let version = registry.catalog().version();
-        let Some(created) =
-            stop.run_until_cancelled(create_objects(&registry, dns_address, &progress, &api, crds)).await
-        else {
-            return Ok(());
-        };
+        let creation = create_objects(&registry, advertised.port(), dns_address, &progress, &api, crds);
+        let Some(created) = stop.run_until_cancelled(creation).await else { return Ok(()) };
         created?;
         progress.enter(StartStage::Api);
         if let Some(recorder) = &mut recorder {
@@ -86,6 +83,7 @@ async fn log_progress(progress: Progress, is_bootstrapped: CancellationToken, st
 /// Creates the default objects, and then installs the CRDs.
 async fn create_objects(
     registry: &Registry,
+    api_port: u16,
     dns_address: Option<IpAddr>,
     progress: &Progress,
     api: &apiserver::Handle,
@@ -97,7 +95,7 @@ async fn create_objects(
     loop {
         let why = match registry.has_unserved_objects().await {
             Ok(true) => return Err(Error::NotGeneric),
-            Ok(false) => match create_defaults(registry, dns_address).await {
+            Ok(false) => match create_defaults(registry, api_port, dns_address).await {
                 Ok(()) => break,
                 Err(why) => why,
             },
@@ -109,6 +107,7 @@ async fn create_objects(
         }
         backoff.wait().await;
     }
+    api.set_lacks_defaults(false);
     progress.enter(StartStage::Crds);
     if crds.definitions.is_empty() {
         return Ok(());
@@ -116,8 +115,13 @@ async fn create_objects(
     crds.run(&as_admin(api)).await
 }
 
-async fn create_defaults(registry: &Registry, dns_address: Option<IpAddr>) -> Result<(), Status> {
+async fn create_defaults(
+    registry: &Registry,
+    api_port: u16,
+    dns_address: Option<IpAddr>,
+) -> Result<(), Status> {
     registry::bootstrap::ensure(registry).await?;
+    registry::bootstrap::publish_api(registry, api_port).await?;
     let Some(dns_address) = dns_address else { return Ok(()) };
     registry::bootstrap::publish_dns(registry, dns_address).await
 }

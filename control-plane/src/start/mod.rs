@@ -147,6 +147,7 @@ pub(crate) async fn start(
     membership::monitor_address(&wiring)?;
     #[cfg(any(feature = "history", feature = "monitoring", feature = "console"))]
     services::start(&wiring)?;
+    wiring.api.set_lacks_defaults(true);
     tasks.spawn_essential("the API server", server.run(stop.clone()).map_err(Error::from));
 
     #[cfg(all(feature = "virtual-ip", target_os = "linux"))]

@@ -20,21 +20,17 @@ const WITHHELD: &str = "reason withheld";
 /// How long a readiness check may take before it counts as failed.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The names of kube-apiserver's startup checks, which probes may request or exclude. In Kontiki, all of
+/// The names of kube-apiserver's startup checks, which probes may request or exclude. In Kontiki,
 /// these checks pass once the RBAC policy and the CustomResourceDefinitions are loaded.
-const START_CHECKS: [&str; 19] = [
+const START_CHECKS: [&str; 15] = [
     "poststarthook/start-apiserver-admission-initializer",
     "poststarthook/generic-apiserver-start-informers",
     "poststarthook/storage-readiness",
     "poststarthook/start-apiextensions-informers",
     "poststarthook/start-apiextensions-controllers",
     "poststarthook/crd-informer-synced",
-    "poststarthook/start-system-namespaces-controller",
     "poststarthook/start-cluster-authentication-info-controller",
     "poststarthook/start-service-ip-repair-controllers",
-    "poststarthook/rbac/bootstrap-roles",
-    "poststarthook/scheduling/bootstrap-system-priority-classes",
-    "poststarthook/bootstrap-controller",
     "poststarthook/start-kube-aggregator-informers",
     "poststarthook/apiservice-status-local-available-controller",
     "poststarthook/apiservice-status-remote-available-controller",
@@ -42,6 +38,14 @@ const START_CHECKS: [&str; 19] = [
     "poststarthook/kube-apiserver-autoregistration",
     "autoregister-completion",
     "poststarthook/apiservice-openapi-controller",
+];
+
+/// The startup checks that also wait until the default objects exist.
+const DEFAULTS_CHECKS: [&str; 4] = [
+    "poststarthook/start-system-namespaces-controller",
+    "poststarthook/rbac/bootstrap-roles",
+    "poststarthook/scheduling/bootstrap-system-priority-classes",
+    "poststarthook/bootstrap-controller",
 ];
 
 /// Serves all checks of a health endpoint, or a single named check.
@@ -141,6 +145,8 @@ async fn checks(server: &Readiness, endpoint: &str) -> Vec<(&'static str, bool)>
     checks.push(("etcd", store));
     let started = server.has_started();
     checks.extend(START_CHECKS.map(|name| (name, started)));
+    let has_defaults = started && !server.lacks_defaults.load(Ordering::Relaxed);
+    checks.extend(DEFAULTS_CHECKS.map(|name| (name, has_defaults)));
     let services = server.registry.encryption().key_services();
     if !services.is_empty() {
         checks.push(("kms-providers", services.iter().all(|(_, found)| found.is_ok())));

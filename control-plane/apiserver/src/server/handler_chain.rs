@@ -99,6 +99,7 @@ impl HandlerChain {
             flow_control,
             rules_filled: watch::Sender::new(0),
             shared_port: options.bind_shared.map(|_| AtomicBool::new(false)),
+            lacks_defaults: AtomicBool::new(false),
             closing: lifecycle.closing.clone(),
         });
         let aggregator = Arc::new(Aggregator::new(&registry, dialer.clone()));

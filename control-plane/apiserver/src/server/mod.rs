@@ -305,6 +305,12 @@ impl Handle {
         self.chain.discovery.reports.write().push(report);
     }
 
+    /// Fails `/readyz` and `/healthz` while the caller has yet to create the default objects.
+    #[doc(hidden)]
+    pub fn set_lacks_defaults(&self, lacks_defaults: bool) {
+        self.chain.readiness.lacks_defaults.store(lacks_defaults, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Reloads certificates, keys and CAs for new connections. Closes existing connections whose client
     /// certificate is no longer trusted.
     #[doc(hidden)]

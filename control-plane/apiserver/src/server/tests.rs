@@ -171,3 +171,15 @@ async fn a_client_certificate_expires_on_an_open_connection() {
         assert_eq!(Box::pin(server.chain.handle(&from, request)).await.status(), code);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_server_is_alive_but_not_ready_until_the_default_objects_exist() {
+    let (server, _) = start().await;
+    for (lacks_defaults, expected) in [(true, 500), (false, 200)] {
+        server.set_lacks_defaults(lacks_defaults);
+        for path in ["/readyz", "/healthz/poststarthook/rbac/bootstrap-roles"] {
+            assert_eq!(get(&server, path).await.0, expected, "{path}");
+        }
+        assert_eq!(get(&server, "/livez?verbose").await.0, 200);
+    }
+}

@@ -17,7 +17,7 @@ use async_recursion::async_recursion as boxed;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 
-pub use servers::{publish_dns, publish_servers};
+pub use servers::{publish_api, publish_dns, publish_servers};
 
 use crate::{Apis, Caller, ListOptions, Registry, WriteOptions, limits};
 

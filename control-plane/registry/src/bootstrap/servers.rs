@@ -14,6 +14,15 @@ const NAME: &str = "kubernetes";
 const NAMESPACE: &str = "default";
 const DEFAULT_PORT: u16 = api::listeners::API_SERVER.port;
 
+/// Creates the Service `default/kubernetes` for servers that listen on `port`.
+#[boxed]
+pub async fn publish_api(registry: &Registry, port: u16) -> Result<(), Status> {
+    if registry.options().apis == Apis::Generic {
+        return Ok(());
+    }
+    create_service(registry, service(registry, port)).await
+}
+
 /// Publishes the addresses of the live servers as the endpoints of `default/kubernetes`. They must share one
 /// IP family. The first endpoint's port is used for all.
 #[boxed]
@@ -43,6 +52,11 @@ pub async fn publish_dns(registry: &Registry, address: IpAddr) -> Result<(), Sta
     let service = json!({"apiVersion": "v1", "kind": "Service",
         "metadata": {"name": "kube-dns", "namespace": "kube-system", "labels": labels},
         "spec": {"type": "ClusterIP", "clusterIP": address.to_string(), "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")]}});
+    create_service(registry, service).await
+}
+
+/// Creates a Service with a fixed cluster IP, unless it exists.
+async fn create_service(registry: &Registry, service: Value) -> Result<(), Status> {
     let target = target_of(registry, &service)?;
     // Creating the Service a second time fails because its cluster IP is taken, not with `AlreadyExists`.
     // Check whether it exists first, and check again after a failure in case another server created it
@@ -55,7 +69,7 @@ pub async fn publish_dns(registry: &Registry, address: IpAddr) -> Result<(), Sta
     if created.is_err() && registry.get(&target, "").await.is_ok() {
         return Ok(());
     }
-    unless_refused("kube-dns", created)
+    unless_refused(&target.name, created)
 }
 
 fn service(registry: &Registry, port: u16) -> Value {

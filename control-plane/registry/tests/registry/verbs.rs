@@ -238,6 +238,9 @@ async fn bootstrap_gives_every_cluster_its_objects_and_can_be_repeated() {
     let servers = ["192.0.2.1:6443".parse().unwrap()];
     for _ in 0..2 {
         registry::bootstrap::ensure(&world.registry).await.unwrap();
+        registry::bootstrap::publish_api(&world.registry, 6443).await.unwrap();
+        let services = api::GroupVersionResource::new("", "v1", "services");
+        world.registry.get(&api::objects::Target::new(services, "default", "kubernetes"), "").await.unwrap();
         registry::bootstrap::publish_dns(&world.registry, [10, 96, 0, 10].into()).await.unwrap();
         registry::bootstrap::publish_servers(&world.registry, &servers).await.unwrap();
     }
