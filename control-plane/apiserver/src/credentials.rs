@@ -23,7 +23,7 @@ impl Credentials {
     /// Captures a request's credentials for periodic rechecking, or returns `None` if that is unnecessary.
     /// Client certificates are not rechecked, because revoking a certificate closes its connections.
     pub fn of(peer: &Peer, headers: &HeaderMap, sender: &Identity) -> Option<Arc<Self>> {
-        let may_lapse = matches!(peer, Peer::Unknown)
+        let may_lapse = matches!(peer, Peer::Unknown | Peer::Untrusted)
             || headers.contains_key(header::AUTHORIZATION)
             || impersonate::is_requested(headers);
         may_lapse

@@ -117,6 +117,8 @@ pub enum Peer {
     FrontProxy(Option<Identity>),
     /// A verified certificate with an ambiguous subject, such as two common names. Its requests are rejected.
     Ambiguous,
+    /// A certificate that failed verification. Its requests need a bearer token.
+    Untrusted,
     /// No connection-level credentials.
     Unknown,
 }
@@ -229,9 +231,10 @@ impl Authenticator {
                     return Ok(requester);
                 }
             }
-            Peer::Unknown => {}
+            Peer::Unknown | Peer::Untrusted => {}
         }
         match bearer(headers)? {
+            None if matches!(peer, Peer::Untrusted) => Err(unauthorized()),
             None => Ok(Identity::anonymous()),
             Some(token) => {
                 self.token(&token, &[], annotations).await.map(|(requester, _)| requester).map_err(|why| {

@@ -131,7 +131,8 @@ pub async fn serve_tls(
     if !is_http2 {
         stream.get_mut().1.set_buffer_limit(Some(limits::HTTP1_TLS_BUFFER_BYTES_MAX));
     }
-    let not_after = expiry(stream.get_ref().1.peer_certificates());
+    let trusted = stream.get_ref().1.peer_certificates().filter(|_| certificate.is_some());
+    let not_after = expiry(trusted);
     let node = if is_http2 { None } else { node_certificate(&peer, not_after) };
     let connection = Connection {
         peer,
@@ -140,7 +141,7 @@ pub async fn serve_tls(
         node,
         remote: Some(remote),
         is_nested: false,
-        chain: stream.get_ref().1.peer_certificates().map(Arc::from),
+        chain: trusted.map(Arc::from),
         is_browser: false,
         throttle: Throttle::unauthenticated(),
         permit: Some(permit),

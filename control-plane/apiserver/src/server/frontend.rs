@@ -151,9 +151,8 @@ impl Frontend {
                 let decode = |text: &String| STANDARD.decode(text).map(CertificateDer::from);
                 let chain: Vec<_> =
                     chain.iter().map(decode).collect::<Result<_, _>>().map_err(|_| unauthorized())?;
-                let tls = self.0.tls.current();
-                (from.peer, from.certificate) = tls.peer(&chain);
-                if !tls.trusts(&chain) || !matches!(from.peer, Peer::Certificate(_)) {
+                (from.peer, from.certificate) = self.0.tls.current().peer(&chain);
+                if !matches!(from.peer, Peer::Certificate(_)) {
                     return Err(unauthorized());
                 }
             }
@@ -173,7 +172,7 @@ pub(super) fn credential(from: &Connection, headers: &HeaderMap) -> Option<Crede
         Peer::Certificate(_) => {
             from.chain.as_ref().map(|chain| Credential(Form::Certificates(encode(chain))))
         }
-        Peer::Unknown => authn::bearer(headers).ok().flatten().map(Credential::token),
+        Peer::Unknown | Peer::Untrusted => authn::bearer(headers).ok().flatten().map(Credential::token),
         Peer::Fixed(_) | Peer::FrontProxy(_) | Peer::Ambiguous => None,
     }
 }

@@ -6,9 +6,13 @@ use api::certificates::Certificate;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use http_client::tls::{ClientVerifier, Roots, resolver};
 use rustls::{
-    ClientConfig, ServerConfig,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
+    client::danger::HandshakeSignatureValid,
     crypto::{CryptoProvider, aws_lc_rs},
-    server::{NoClientAuth, danger::ClientCertVerifier},
+    server::{
+        NoClientAuth,
+        danger::{ClientCertVerified, ClientCertVerifier},
+    },
     sign::CertifiedKey,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject};
@@ -109,21 +113,73 @@ struct FrontProxy {
     allowed_names: Vec<String>,
 }
 
+/// Completes the handshake with an untrusted certificate, as kube-apiserver does, because the client may also
+/// have a token. [`Settings::peer`] verifies the chain afterwards.
+///
+/// A certificate outside its validity period still fails the handshake. The alert is the client's only sign
+/// that the clocks differ, and makes it try another server.
+#[derive(Debug)]
+struct Deferred(Arc<dyn ClientCertVerifier>);
+
+impl ClientCertVerifier for Deferred {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.root_hint_subjects()
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+        match self.0.verify_client_cert(leaf, intermediates, now) {
+            Err(rustls::Error::InvalidCertificate(
+                why @ (Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }),
+            )) => Err(why.into()),
+            Ok(_) | Err(_) => Ok(ClientCertVerified::assertion()),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls12_signature(message, leaf, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.0.verify_tls13_signature(message, leaf, signed)
+    }
+}
+
 impl Settings {
-    /// Identifies the peer from its certificate chain, and returns the parsed leaf certificate.
+    /// Verifies a certificate chain and identifies the peer. Returns the parsed leaf certificate if it is
+    /// trusted.
     pub fn peer(&self, chain: &[CertificateDer<'_>]) -> (Peer, Option<Certificate>) {
         let Some((leaf, intermediates)) = chain.split_first() else { return (Peer::Unknown, None) };
+        if self.verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).is_err() {
+            return (Peer::Untrusted, None);
+        }
         match Certificate::read(leaf) {
             Ok(read) => (self.identify_peer(x509::identity(&read.subject), leaf, intermediates), Some(read)),
             Err(_) => (Peer::Ambiguous, None),
         }
-    }
-
-    /// Whether a handshake would accept these certificates now.
-    pub fn trusts(&self, chain: &[CertificateDer<'_>]) -> bool {
-        chain.split_first().is_some_and(|(leaf, intermediates)| {
-            self.verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok()
-        })
     }
 
     /// Whether a serving certificate is valid for a DNS name or an IP address.
@@ -210,7 +266,7 @@ fn settings(
         Ok(TlsAcceptor::from(Arc::new(config)))
     };
     Ok(Arc::new(Settings {
-        acceptor: accepting(verifier.clone())?,
+        acceptor: accepting(Arc::new(Deferred(verifier.clone())))?,
         anonymous_acceptor: accepting(Arc::new(NoClientAuth))?,
         serving,
         front_proxy,

@@ -108,6 +108,19 @@ async fn only_a_proxy_with_the_right_certificate_names_users_in_headers() {
     assert_eq!(root.get("/api/v1/secrets").await.code, 200);
 }
 
+#[tokio::test]
+async fn an_untrusted_certificate_grants_nothing_and_does_not_hide_a_token() {
+    let cluster = Cluster::start().await;
+    let token = cluster.admin().await.create_service_account("robot").await;
+    let forged = pki::Authority::create("test").unwrap().issue_client("root", &["system:masters"]).unwrap();
+    for path in ["/api/v1/secrets", "/livez"] {
+        assert_eq!(Client::connect(&cluster, Some(&forged)).await.get(path).await.code, 401, "{path}");
+    }
+    let client = Client::connect(&cluster, Some(&forged)).await;
+    let user = whoami(&mut client.with("authorization", &format!("Bearer {token}"))).await;
+    assert_eq!(user, "system:serviceaccount:default:robot");
+}
+
 /// Starts a server whose chain calls an authorization webhook first for resource requests.
 async fn authorized_by_webhook(dir: &Path, failure_policy: &str) -> (Cluster, RequestLog) {
     let (config, requests) = webhook(dir, |spec| match spec["user"].as_str().unwrap() {
