@@ -7,11 +7,12 @@ use std::net::IpAddr;
 
 use jiff::Timestamp;
 use x509_parser::{
+    asn1_rs::Tag,
     certificate::X509Certificate,
     certification_request::X509CertificationRequest,
     extensions::{GeneralName, ParsedExtension},
     prelude::FromDer,
-    x509::X509Name,
+    x509::{AttributeTypeAndValue, X509Name},
 };
 
 use crate::{Invalid, pem};
@@ -78,7 +79,7 @@ impl Subject {
         for attribute in name.iter_attributes() {
             // These two bytes encode the OID prefix 2.5.4.
             let &[0x55, 0x04, kind] = attribute.attr_type().as_bytes() else { continue };
-            let text = attribute.as_str().ok().filter(|text| !text.contains(char::is_control));
+            let text = decode(attribute).filter(|text| !text.contains(char::is_control));
             match (kind, text) {
                 (COMMON_NAME, _) if has_name => {
                     return Err(Invalid("the subject has more than one common name".to_owned()));
@@ -86,15 +87,32 @@ impl Subject {
                 (COMMON_NAME | ORGANIZATION, None) => {
                     return Err(Invalid("a common name or organization is not plain text".to_owned()));
                 }
-                (COMMON_NAME, Some(text)) => (subject.common_name, has_name) = (text.to_owned(), true),
-                (ORGANIZATION, Some(text)) => subject.organizations.push(text.to_owned()),
+                (COMMON_NAME, Some(text)) => (subject.common_name, has_name) = (text, true),
+                (ORGANIZATION, Some(text)) => subject.organizations.push(text),
                 (_, Some(text)) if DESCRIPTIONS.contains(&kind) => {
-                    subject.descriptions.push((kind, text.to_owned()));
+                    subject.descriptions.push((kind, text));
                 }
                 _ => {}
             }
         }
         Ok(subject)
+    }
+}
+
+/// Decodes a subject attribute as Go's `crypto/x509` does: a T61String is Latin-1, and a BMPString is UCS-2.
+fn decode(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let value = attribute.attr_value();
+    match value.tag() {
+        Tag::T61String => Some(value.data.iter().copied().map(char::from).collect()),
+        Tag::BmpString => {
+            let units = value.data.strip_suffix(&[0, 0]).unwrap_or(value.data).chunks(2);
+            let character = |unit: &[u8]| match u16::from_be_bytes(unit.try_into().ok()?) {
+                0xfdd0..=0xfdef | 0xfffe.. => None,
+                point => char::from_u32(point.into()),
+            };
+            units.map(character).collect()
+        }
+        _ => attribute.as_str().ok().map(str::to_owned),
     }
 }
 
@@ -198,7 +216,7 @@ mod tests {
     #[test]
     fn a_subject_that_can_be_read_in_two_ways_is_refused_in_requests_and_certificates() {
         let second = |kind: u8| DnType::CustomDnType(vec![2, 5, 4, kind.into()]);
-        let wide = || rcgen::DnValue::BmpString("system:masters".try_into().unwrap());
+        let wide = || rcgen::DnValue::UniversalString("system:masters".try_into().unwrap());
         let cases: [(DnType, rcgen::DnValue, bool); 5] = [
             (second(ORGANIZATION), "ops".into(), true),
             (second(COMMON_NAME), "root".into(), false),
@@ -214,6 +232,19 @@ mod tests {
             let certificate = params.self_signed(&key).unwrap().pem();
             assert_eq!(Certificate::read_pem(certificate.as_bytes()).is_ok(), expect, "{value:?}");
         }
+    }
+
+    #[test]
+    fn a_subject_may_use_the_string_types_of_older_authorities() {
+        let (key, mut params) = (key_pair::generate().unwrap(), CertificateParams::default());
+        let name = &mut params.distinguished_name;
+        name.push(DnType::CommonName, rcgen::DnValue::BmpString("zoë".try_into().unwrap()));
+        name.push(DnType::OrganizationName, rcgen::DnValue::TeletexString("dev_ops".try_into().unwrap()));
+        let subject = Certificate::read(params.self_signed(&key).unwrap().der()).unwrap().subject;
+        assert_eq!(
+            (subject.common_name.as_str(), subject.organizations),
+            ("zoë", vec!["dev_ops".to_owned()])
+        );
     }
 
     #[test]
