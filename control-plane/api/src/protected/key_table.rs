@@ -126,6 +126,7 @@ pub(super) const KEY_TABLE: &[KeyRow] = &[
         "ipaddress.kubernetes.io/*", "job-name", "k8s.io/initial-events-end",
         "kube-aggregator.kubernetes.io/automanaged", "kubectl.kubernetes.io/*", "kubernetes.io/arch",
         "kubernetes.io/bootstrapping", "kubernetes.io/cluster-service", "kubernetes.io/description",
+        "kubernetes.io/enforce-mountable-secrets",
         "kubernetes.io/hostname", "kubernetes.io/legacy-token-*", "kubernetes.io/limit-ranger",
         "kubernetes.io/metadata.name", "kubernetes.io/name", "kubernetes.io/os", "kubernetes.io/role",
         "kubernetes.io/service-account.*", "kubernetes.io/service-name", "multicluster.kubernetes.io/*",
