@@ -6,7 +6,7 @@ pub(crate) mod conversion_review;
 pub(crate) mod converter;
 pub(crate) mod decode;
 mod rows;
-mod update_rules;
+mod write_rules;
 
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
@@ -17,6 +17,7 @@ use api::{
 
 use serde_json::Value;
 
+pub(crate) use self::write_rules::WriteRule;
 use crate::{
     Apis,
     strategy::{self, Selectable, StrategyRef},
@@ -138,6 +139,8 @@ pub struct Resource {
     /// The object schema, or `None` if the kind is not in the schema table.
     #[doc(hidden)]
     pub schema: Option<Schema>,
+    /// How the generic write verbs treat this resource.
+    pub(crate) rules: &'static [WriteRule],
 }
 
 /// A kind's root type and the schema table that defines it.
@@ -376,6 +379,7 @@ impl rows::Row {
             deprecation: None,
             strategy: StrategyRef::Builtin(strategy),
             schema: Schema::builtin_at(&GroupVersionKind::new(group, version, self.kind), served),
+            rules: self.rules,
         }
     }
 }

@@ -2,7 +2,12 @@
 
 use api::KubernetesVersion;
 
-/// The discovery and routing information of a built-in resource.
+use super::WriteRule::{
+    self, AnyFinalizer, AnyLaterPrefix, ConditionalUpdate, CreateOnUpdate, Generation, Heartbeats,
+    ParsedWhole, Registration, ReturnsDeleted, StatusKeepsLabels, StatusKeepsOwners, StatusOnly,
+};
+
+/// The discovery information, routing and write rules of a built-in resource.
 pub(super) struct Row {
     pub(super) group: &'static str,
     pub(super) version: &'static str,
@@ -13,6 +18,7 @@ pub(super) struct Row {
     pub(super) categories: &'static [&'static str],
     pub(super) verbs: &'static [&'static str],
     pub(super) subresources: &'static [Sub],
+    pub(super) rules: &'static [WriteRule],
     /// The storage group and version, if different from the served ones.
     pub(super) stored: Option<(&'static str, &'static str)>,
     /// The first Kubernetes version that serves the resource. It is hidden while an earlier version is
@@ -48,6 +54,10 @@ impl Row {
     }
     const fn subs(mut self, subresources: &'static [Sub]) -> Self {
         self.subresources = subresources;
+        self
+    }
+    const fn rules(mut self, rules: &'static [WriteRule]) -> Self {
+        self.rules = rules;
         self
     }
     const fn verbs(mut self, verbs: &'static [&'static str]) -> Self {
@@ -92,6 +102,7 @@ const fn row(
         categories: &[],
         verbs: ALL,
         subresources: &[],
+        rules: &[],
         stored: None,
         since: KubernetesVersion::OLDEST,
     }
@@ -140,53 +151,91 @@ pub(super) static ROWS: &[Row] = &[
     namespaced("", "v1", "Binding", "bindings").verbs(CREATE),
     cluster("", "v1", "ComponentStatus", "componentstatuses").short(&["cs"]).verbs(READ),
     namespaced("", "v1", "ConfigMap", "configmaps").short(&["cm"]),
-    namespaced("", "v1", "Endpoints", "endpoints").short(&["ep"]),
-    namespaced("", "v1", "Event", "events").short(&["ev"]),
+    namespaced("", "v1", "Endpoints", "endpoints").short(&["ep"]).rules(&[CreateOnUpdate]),
+    namespaced("", "v1", "Event", "events").short(&["ev"]).rules(&[CreateOnUpdate]),
     namespaced("", "v1", "LimitRange", "limitranges").short(&["limits"]),
     cluster("", "v1", "Namespace", "namespaces")
         .short(&["ns"])
         .verbs(NO_COLLECTION)
-        .subs(&[own("finalize", &["update"]), own("status", WRITE)]),
+        .subs(&[own("finalize", &["update"]), own("status", WRITE)])
+        .rules(&[ReturnsDeleted]),
     cluster("", "v1", "Node", "nodes")
         .short(&["no"])
-        .subs(&[sub("proxy", "v1", "NodeProxyOptions", PROXY), own("status", WRITE)]),
-    namespaced("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims").short(&["pvc"]).subs(STATUS),
-    cluster("", "v1", "PersistentVolume", "persistentvolumes").short(&["pv"]).subs(STATUS),
-    namespaced("", "v1", "Pod", "pods").short(&["po"]).all().subs(&[
-        sub("attach", "v1", "PodAttachOptions", CONNECT),
-        sub("binding", "v1", "Binding", CREATE),
-        own("ephemeralcontainers", WRITE),
-        sub("eviction", "policy/v1", "Eviction", CREATE),
-        sub("exec", "v1", "PodExecOptions", CONNECT),
-        own("log", GET),
-        sub("portforward", "v1", "PodPortForwardOptions", CONNECT),
-        sub("proxy", "v1", "PodProxyOptions", PROXY),
-        own("resize", WRITE),
-        own("status", WRITE),
-    ]),
-    namespaced("", "v1", "PodTemplate", "podtemplates"),
-    namespaced("", "v1", "ReplicationController", "replicationcontrollers").short(&["rc"]).all().subs(SCALED),
-    namespaced("", "v1", "ResourceQuota", "resourcequotas").short(&["quota"]).subs(STATUS),
+        .subs(&[sub("proxy", "v1", "NodeProxyOptions", PROXY), own("status", WRITE)])
+        .rules(&[Registration, ParsedWhole]),
+    namespaced("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims")
+        .short(&["pvc"])
+        .subs(STATUS)
+        .rules(&[ReturnsDeleted]),
+    cluster("", "v1", "PersistentVolume", "persistentvolumes")
+        .short(&["pv"])
+        .subs(STATUS)
+        .rules(&[ReturnsDeleted]),
+    namespaced("", "v1", "Pod", "pods")
+        .short(&["po"])
+        .all()
+        .subs(&[
+            sub("attach", "v1", "PodAttachOptions", CONNECT),
+            sub("binding", "v1", "Binding", CREATE),
+            own("ephemeralcontainers", WRITE),
+            sub("eviction", "policy/v1", "Eviction", CREATE),
+            sub("exec", "v1", "PodExecOptions", CONNECT),
+            own("log", GET),
+            sub("portforward", "v1", "PodPortForwardOptions", CONNECT),
+            sub("proxy", "v1", "PodProxyOptions", PROXY),
+            own("resize", WRITE),
+            own("status", WRITE),
+        ])
+        .rules(&[Generation, ReturnsDeleted, StatusKeepsOwners]),
+    namespaced("", "v1", "PodTemplate", "podtemplates").rules(&[Generation, ReturnsDeleted, AnyLaterPrefix]),
+    namespaced("", "v1", "ReplicationController", "replicationcontrollers")
+        .short(&["rc"])
+        .all()
+        .subs(SCALED)
+        .rules(&[Generation]),
+    namespaced("", "v1", "ResourceQuota", "resourcequotas")
+        .short(&["quota"])
+        .subs(STATUS)
+        .rules(&[ReturnsDeleted, AnyLaterPrefix]),
     namespaced("", "v1", "Secret", "secrets"),
-    namespaced("", "v1", "ServiceAccount", "serviceaccounts").short(&["sa"]).subs(&[sub(
-        "token",
-        "authentication.k8s.io/v1",
-        "TokenRequest",
-        CREATE,
-    )]),
+    namespaced("", "v1", "ServiceAccount", "serviceaccounts")
+        .short(&["sa"])
+        .subs(&[sub("token", "authentication.k8s.io/v1", "TokenRequest", CREATE)])
+        .rules(&[ReturnsDeleted]),
     namespaced("", "v1", "Service", "services")
         .short(&["svc"])
         .all()
-        .subs(&[sub("proxy", "v1", "ServiceProxyOptions", PROXY), own("status", WRITE)]),
+        .subs(&[sub("proxy", "v1", "ServiceProxyOptions", PROXY), own("status", WRITE)])
+        .rules(&[ReturnsDeleted, AnyLaterPrefix]),
     cluster("apiregistration.k8s.io", "v1", "APIService", "apiservices")
         .category(&["api-extensions"])
-        .subs(STATUS),
-    namespaced("apps", "v1", "ControllerRevision", "controllerrevisions"),
-    namespaced("apps", "v1", "DaemonSet", "daemonsets").short(&["ds"]).all().subs(STATUS),
-    namespaced("apps", "v1", "Deployment", "deployments").short(&["deploy"]).all().subs(SCALED),
-    namespaced("apps", "v1", "ReplicaSet", "replicasets").short(&["rs"]).all().subs(SCALED),
-    namespaced("apps", "v1", "StatefulSet", "statefulsets").short(&["sts"]).all().subs(SCALED),
-    namespaced("events.k8s.io", "v1", "Event", "events").short(&["ev"]).stored_as("", "v1"),
+        .subs(STATUS)
+        .rules(&[AnyFinalizer, StatusOnly]),
+    namespaced("apps", "v1", "ControllerRevision", "controllerrevisions").rules(&[AnyLaterPrefix]),
+    namespaced("apps", "v1", "DaemonSet", "daemonsets")
+        .short(&["ds"])
+        .all()
+        .subs(STATUS)
+        .rules(&[Generation, AnyLaterPrefix]),
+    namespaced("apps", "v1", "Deployment", "deployments").short(&["deploy"]).all().subs(SCALED).rules(&[
+        Generation,
+        AnyLaterPrefix,
+        StatusKeepsLabels,
+    ]),
+    namespaced("apps", "v1", "ReplicaSet", "replicasets")
+        .short(&["rs"])
+        .all()
+        .subs(SCALED)
+        .rules(&[Generation, AnyLaterPrefix]),
+    namespaced("apps", "v1", "StatefulSet", "statefulsets")
+        .short(&["sts"])
+        .all()
+        .subs(SCALED)
+        .rules(&[Generation, AnyLaterPrefix]),
+    namespaced("events.k8s.io", "v1", "Event", "events")
+        .short(&["ev"])
+        .stored_as("", "v1")
+        .rules(&[CreateOnUpdate]),
     cluster("authentication.k8s.io", "v1", "SelfSubjectReview", "selfsubjectreviews").verbs(CREATE),
     cluster("authentication.k8s.io", "v1", "TokenReview", "tokenreviews").verbs(CREATE),
     namespaced(AUTHZ, "v1", "LocalSubjectAccessReview", "localsubjectaccessreviews").verbs(CREATE),
@@ -196,67 +245,108 @@ pub(super) static ROWS: &[Row] = &[
     namespaced("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
         .short(&["hpa"])
         .all()
-        .subs(STATUS),
+        .subs(STATUS)
+        .rules(&[Generation, AnyLaterPrefix]),
     namespaced("autoscaling", "v1", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
         .short(&["hpa"])
         .all()
         .subs(STATUS)
-        .stored_as("autoscaling", "v2"),
-    namespaced("batch", "v1", "CronJob", "cronjobs").short(&["cj"]).all().subs(STATUS),
-    namespaced("batch", "v1", "Job", "jobs").all().subs(STATUS),
+        .stored_as("autoscaling", "v2")
+        .rules(&[Generation, AnyLaterPrefix]),
+    namespaced("batch", "v1", "CronJob", "cronjobs")
+        .short(&["cj"])
+        .all()
+        .subs(STATUS)
+        .rules(&[Generation, AnyLaterPrefix]),
+    namespaced("batch", "v1", "Job", "jobs").all().subs(STATUS).rules(&[Generation]),
     cluster("certificates.k8s.io", "v1", "CertificateSigningRequest", "certificatesigningrequests")
         .short(&["csr"])
         .subs(&[own("approval", WRITE), own("status", WRITE)]),
     cluster("certificates.k8s.io", "v1", "ClusterTrustBundle", "clustertrustbundles").since(V1_37),
     namespaced("certificates.k8s.io", "v1", "PodCertificateRequest", "podcertificaterequests")
         .subs(STATUS)
-        .since(V1_37),
-    namespaced(NET, "v1", "Ingress", "ingresses").short(&["ing"]).subs(STATUS),
-    cluster(NET, "v1", "IngressClass", "ingressclasses"),
-    cluster(NET, "v1", "IPAddress", "ipaddresses").short(&["ip"]),
-    namespaced(NET, "v1", "NetworkPolicy", "networkpolicies").short(&["netpol"]),
-    cluster(NET, "v1", "ServiceCIDR", "servicecidrs").subs(STATUS),
-    namespaced("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets").short(&["pdb"]).subs(STATUS),
-    cluster(RBAC, "v1", "ClusterRoleBinding", "clusterrolebindings"),
-    cluster(RBAC, "v1", "ClusterRole", "clusterroles"),
-    namespaced(RBAC, "v1", "RoleBinding", "rolebindings"),
-    namespaced(RBAC, "v1", "Role", "roles"),
-    cluster(STORAGE, "v1", "CSIDriver", "csidrivers"),
-    cluster(STORAGE, "v1", "CSINode", "csinodes"),
-    namespaced(STORAGE, "v1", "CSIStorageCapacity", "csistoragecapacities"),
-    cluster(STORAGE, "v1", "StorageClass", "storageclasses").short(&["sc"]),
-    cluster(STORAGE, "v1", "VolumeAttachment", "volumeattachments").subs(STATUS),
-    cluster(STORAGE, "v1", "VolumeAttributesClass", "volumeattributesclasses").short(&["vac"]),
-    cluster(REG, "v1", "MutatingAdmissionPolicy", "mutatingadmissionpolicies").category(&["api-extensions"]),
+        .since(V1_37)
+        .rules(&[StatusOnly]),
+    namespaced(NET, "v1", "Ingress", "ingresses").short(&["ing"]).subs(STATUS).rules(&[Generation]),
+    cluster(NET, "v1", "IngressClass", "ingressclasses").rules(&[Generation]),
+    cluster(NET, "v1", "IPAddress", "ipaddresses").short(&["ip"]).rules(&[Generation]),
+    namespaced(NET, "v1", "NetworkPolicy", "networkpolicies").short(&["netpol"]).rules(&[Generation]),
+    cluster(NET, "v1", "ServiceCIDR", "servicecidrs").subs(STATUS).rules(&[StatusOnly]),
+    namespaced("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets")
+        .short(&["pdb"])
+        .subs(STATUS)
+        .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
+    cluster(RBAC, "v1", "ClusterRoleBinding", "clusterrolebindings").rules(&[CreateOnUpdate]),
+    cluster(RBAC, "v1", "ClusterRole", "clusterroles").rules(&[CreateOnUpdate]),
+    namespaced(RBAC, "v1", "RoleBinding", "rolebindings").rules(&[CreateOnUpdate]),
+    namespaced(RBAC, "v1", "Role", "roles").rules(&[CreateOnUpdate]),
+    cluster(STORAGE, "v1", "CSIDriver", "csidrivers").rules(&[ConditionalUpdate, ReturnsDeleted]),
+    cluster(STORAGE, "v1", "CSINode", "csinodes").rules(&[ConditionalUpdate, ReturnsDeleted]),
+    namespaced(STORAGE, "v1", "CSIStorageCapacity", "csistoragecapacities").rules(&[ConditionalUpdate]),
+    cluster(STORAGE, "v1", "StorageClass", "storageclasses").short(&["sc"]).rules(&[ReturnsDeleted]),
+    cluster(STORAGE, "v1", "VolumeAttachment", "volumeattachments").subs(STATUS).rules(&[
+        ConditionalUpdate,
+        ReturnsDeleted,
+        StatusOnly,
+    ]),
+    cluster(STORAGE, "v1", "VolumeAttributesClass", "volumeattributesclasses")
+        .short(&["vac"])
+        .rules(&[ReturnsDeleted]),
+    cluster(REG, "v1", "MutatingAdmissionPolicy", "mutatingadmissionpolicies")
+        .category(&["api-extensions"])
+        .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
     cluster(REG, "v1", "MutatingAdmissionPolicyBinding", "mutatingadmissionpolicybindings")
-        .category(&["api-extensions"]),
+        .category(&["api-extensions"])
+        .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
     cluster(REG, "v1", "MutatingWebhookConfiguration", "mutatingwebhookconfigurations")
-        .category(&["api-extensions"]),
+        .category(&["api-extensions"])
+        .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
     cluster(REG, "v1", "ValidatingAdmissionPolicy", "validatingadmissionpolicies")
         .category(&["api-extensions"])
-        .subs(STATUS),
+        .subs(STATUS)
+        .rules(&[Generation, ConditionalUpdate, AnyFinalizer, StatusOnly]),
     cluster(REG, "v1", "ValidatingAdmissionPolicyBinding", "validatingadmissionpolicybindings")
-        .category(&["api-extensions"]),
+        .category(&["api-extensions"])
+        .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
     cluster(REG, "v1", "ValidatingWebhookConfiguration", "validatingwebhookconfigurations")
-        .category(&["api-extensions"]),
+        .category(&["api-extensions"])
+        .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
     cluster("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "customresourcedefinitions")
         .short(&["crd", "crds"])
         .category(&["api-extensions"])
-        .subs(STATUS),
-    cluster("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses").short(&["pc"]),
-    namespaced("coordination.k8s.io", "v1", "Lease", "leases"),
-    cluster("node.k8s.io", "v1", "RuntimeClass", "runtimeclasses"),
-    namespaced("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices"),
-    cluster(DRA, "v1", "DeviceClass", "deviceclasses"),
-    cluster(DRA, "v1", "DeviceTaintRule", "devicetaintrules").subs(STATUS).since(V1_37),
-    namespaced(DRA, "v1", "ResourceClaim", "resourceclaims").subs(STATUS),
-    namespaced(DRA, "v1", "ResourceClaimTemplate", "resourceclaimtemplates"),
-    cluster(DRA, "v1", "ResourceSlice", "resourceslices"),
-    cluster(FLOW, "v1", "FlowSchema", "flowschemas").subs(STATUS),
-    cluster(FLOW, "v1", "PriorityLevelConfiguration", "prioritylevelconfigurations").subs(STATUS),
+        .subs(STATUS)
+        .rules(&[Generation, ConditionalUpdate, AnyFinalizer, AnyLaterPrefix]),
+    cluster("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses")
+        .short(&["pc"])
+        .rules(&[Generation, AnyLaterPrefix]),
+    namespaced("coordination.k8s.io", "v1", "Lease", "leases").rules(&[
+        ConditionalUpdate,
+        CreateOnUpdate,
+        AnyFinalizer,
+        AnyLaterPrefix,
+        Heartbeats,
+    ]),
+    cluster("node.k8s.io", "v1", "RuntimeClass", "runtimeclasses").rules(&[ConditionalUpdate, AnyFinalizer]),
+    namespaced("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices").rules(&[Generation]),
+    cluster(DRA, "v1", "DeviceClass", "deviceclasses").rules(&[Generation, ReturnsDeleted]),
+    cluster(DRA, "v1", "DeviceTaintRule", "devicetaintrules").subs(STATUS).since(V1_37).rules(&[
+        Generation,
+        ReturnsDeleted,
+        StatusOnly,
+    ]),
+    namespaced(DRA, "v1", "ResourceClaim", "resourceclaims")
+        .subs(STATUS)
+        .rules(&[ReturnsDeleted, StatusOnly]),
+    namespaced(DRA, "v1", "ResourceClaimTemplate", "resourceclaimtemplates").rules(&[ReturnsDeleted]),
+    cluster(DRA, "v1", "ResourceSlice", "resourceslices").rules(&[Generation, ReturnsDeleted]),
+    cluster(FLOW, "v1", "FlowSchema", "flowschemas").subs(STATUS).rules(&[Generation, StatusOnly]),
+    cluster(FLOW, "v1", "PriorityLevelConfiguration", "prioritylevelconfigurations")
+        .subs(STATUS)
+        .rules(&[Generation, StatusOnly]),
     cluster("storagemigration.k8s.io", "v1", "StorageVersionMigration", "storageversionmigrations")
         .subs(STATUS)
-        .since(V1_37),
+        .since(V1_37)
+        .rules(&[StatusOnly]),
     // Metrics are collected on request. An extension API server may take over this group.
     cluster("metrics.k8s.io", "v1", "NodeMetrics", "nodes").verbs(READ).since(V1_37),
     namespaced("metrics.k8s.io", "v1", "PodMetrics", "pods").verbs(READ).since(V1_37),

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::{embedded::Embedded, resource::CustomResource};
 use crate::{
     Converter, Resource, Subresource,
-    catalog::{Conversion, ScalePaths, Schema, StorageLocation, maturity, prefix},
+    catalog::{Conversion, ScalePaths, Schema, StorageLocation, WriteRule, maturity, prefix},
     limits::SCALE_DEPTH_MAX,
     strategy::{
         Selectable, StrategyRef,
@@ -110,6 +110,7 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
                 terminating,
             })),
             schema: Some(schema),
+            rules: WriteRule::CUSTOM,
         }))
     });
     served.collect()

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     Resource,
     admission::{self, Admitted, Mutated, Operation, Request, Warnings},
-    catalog::{Schema, conversion},
+    catalog::{Schema, WriteRule, conversion},
     contract::{Caller, Encoded, WriteOptions},
     offload, past_state,
     storage::{Outcome, TxnExtras, codec},
@@ -26,29 +26,6 @@ use crate::{
 
 /// The field manager used when the request specifies none.
 const UNKNOWN_MANAGER: &str = "unknown";
-
-/// Built-in API groups that, like custom resources, allow finalizer names without a domain prefix.
-const ANY_FINALIZER: [&str; 6] = [
-    "admissionregistration.k8s.io",
-    "apiextensions.k8s.io",
-    "apiregistration.k8s.io",
-    "coordination.k8s.io",
-    "node.k8s.io",
-    "policy",
-];
-/// Built-in groups and resources whose `generateName` upstream validates only on create, as for custom
-/// resources.
-const ANY_LATER_PREFIX: [&str; 9] = [
-    "apiextensions.k8s.io",
-    "apps",
-    "autoscaling",
-    "coordination.k8s.io",
-    "scheduling.k8s.io",
-    "cronjobs",
-    "podtemplates",
-    "resourcequotas",
-    "services",
-];
 
 /// The context of one write attempt.
 pub(super) struct Write<'a> {
@@ -156,11 +133,9 @@ impl Write<'_> {
 
     /// Whether `managedFields` can stay unparsed, because nothing in this write reads them.
     pub(super) async fn can_split(&self, operation: Operation) -> Result<bool, Status> {
-        // Conversion webhooks need complete custom resources, and NodeRestriction measures the size of
-        // complete Nodes.
+        // Conversion webhooks need complete custom resources.
         let is_converted = self.row.location.as_ref().is_some_and(|at| at.kind.version != self.row.version);
-        let is_seen =
-            self.row.is_custom() && is_converted || self.row.group.is_empty() && self.row.plural == "nodes";
+        let is_seen = self.row.is_custom() && is_converted || self.row.has(WriteRule::ParsedWhole);
         Ok(!is_seen && !self.is_restore() && !admission::is_inspected(&self.request(operation, None)).await?)
     }
 
@@ -236,11 +211,10 @@ impl Write<'_> {
         let object = mutated.object();
         let mut causes: Vec<Cause> = Vec::new();
         let strategy = &self.row.strategy;
-        let is_kube = !self.row.is_custom() && !ANY_FINALIZER.contains(&self.row.group.as_str());
+        let is_kube = !self.row.has(WriteRule::AnyFinalizer);
         rules::metadata(strategy.name_rule(), is_kube, object, &mut causes);
         if let Some(old) = old {
-            let names = [self.row.group.as_str(), self.row.plural.as_str()];
-            if self.row.is_custom() || names.iter().any(|name| ANY_LATER_PREFIX.contains(name)) {
+            if self.row.has(WriteRule::AnyLaterPrefix) {
                 causes.retain(|cause| cause.field != "metadata.generateName");
             }
             metadata::validate_finalizers(old, object, &mut causes);

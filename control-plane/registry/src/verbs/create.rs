@@ -7,7 +7,7 @@ use super::{Call, binding, commit::Write, core::check_scope, eviction, metadata,
 use crate::{
     Resource,
     admission::{Operation, Warnings},
-    catalog::decode,
+    catalog::{WriteRule, decode},
     clock,
     contract::Written,
     limits,
@@ -34,9 +34,8 @@ pub(crate) async fn create(call: Call<'_>, mut body: Value) -> Result<Written, S
     let warnings = decode::check(&row.gvk(), row.schema.as_ref(), &mut body, options.field_validation)?;
     metadata::identify(&row, target, &mut body)?;
     decode::to_stored(&row, &mut body);
-    let is_node = row.group.is_empty() && row.plural == "nodes";
-    let registers =
-        (is_node && api::identity::node_of(&caller.user, &caller.groups).is_some()).then(|| body.clone());
+    let is_node = api::identity::node_of(&caller.user, &caller.groups).is_some();
+    let registers = (is_node && row.has(WriteRule::Registration)).then(|| body.clone());
     match (create_object(call, &row, body, warnings, false).await, registers) {
         (Err(exists), Some(node)) if exists.is(Reason::AlreadyExists) => {
             Box::pin(registration::take_over(call, &node, exists)).await

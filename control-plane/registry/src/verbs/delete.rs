@@ -17,6 +17,7 @@ use super::{
 use crate::{
     Resource,
     admission::{self, Operation, Request, Warnings},
+    catalog::WriteRule,
     clock,
     contract::{Deleted, Deletion, Encoded},
     storage::{Outcome, codec},
@@ -29,28 +30,6 @@ use crate::{
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
-
-/// Resources whose deletion returns the object instead of a `Status`, as upstream.
-const RETURNS_DELETED_OBJECT: [(&str, &str); 18] = [
-    ("", "namespaces"),
-    ("", "persistentvolumeclaims"),
-    ("", "persistentvolumes"),
-    ("", "pods"),
-    ("", "podtemplates"),
-    ("", "resourcequotas"),
-    ("", "serviceaccounts"),
-    ("", "services"),
-    ("resource.k8s.io", "deviceclasses"),
-    ("resource.k8s.io", "devicetaintrules"),
-    ("resource.k8s.io", "resourceclaims"),
-    ("resource.k8s.io", "resourceclaimtemplates"),
-    ("resource.k8s.io", "resourceslices"),
-    ("storage.k8s.io", "csidrivers"),
-    ("storage.k8s.io", "csinodes"),
-    ("storage.k8s.io", "storageclasses"),
-    ("storage.k8s.io", "volumeattachments"),
-    ("storage.k8s.io", "volumeattributesclasses"),
-];
 
 type TypeCheck = fn(&Value) -> bool;
 
@@ -295,7 +274,7 @@ async fn removal_response(
     current: &Encoded,
     revision: i64,
 ) -> Result<Deleted, Status> {
-    if RETURNS_DELETED_OBJECT.contains(&(row.group.as_str(), row.plural.as_str())) {
+    if row.has(WriteRule::ReturnsDeleted) {
         let last = codec::at_revision(current, revision);
         return Ok(Deleted::Removed(core.show(row, Facet::Main, last.json.bytes()).await?));
     }
@@ -335,7 +314,7 @@ fn plan_deletion(row: &Resource, parsed_options: &ParsedOptions, old: &Value, no
     } else {
         set(&mut object, &["metadata", "deletionTimestamp"], clock::after(now, grace_s));
         set(&mut object, &["metadata", "deletionGracePeriodSeconds"], grace_s);
-        if row.has_generation() {
+        if row.has(WriteRule::Generation) {
             set(&mut object, &["metadata", "generation"], meta::generation(old) + 1);
         }
         row.strategy.prepare_terminating(&mut object);

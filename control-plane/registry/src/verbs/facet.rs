@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use super::scale;
 use crate::{
     Resource,
-    catalog::{Schema, conversion, decode},
+    catalog::{Schema, WriteRule, conversion, decode},
     strategy::rules::{entries, items, text},
     tree::{copy, items_mut, take},
 };
@@ -16,19 +16,6 @@ const CLAIMS: [&str; 2] = ["uid", "resourceVersion"];
 /// Metadata fields that a status update may change, unless [`kept_by_status`] lists them. `managedFields` is
 /// not among them, because its writer could take fields of the main resource from their owners.
 const WRITTEN_WITH_STATUS: [&str; 4] = ["labels", "annotations", "finalizers", "ownerReferences"];
-/// Built-in resources whose status updates change no metadata.
-const STATUS_ONLY: [&str; 10] = [
-    "apiservices",
-    "devicetaintrules",
-    "flowschemas",
-    "podcertificaterequests",
-    "prioritylevelconfigurations",
-    "resourceclaims",
-    "servicecidrs",
-    "storageversionmigrations",
-    "validatingadmissionpolicies",
-    "volumeattachments",
-];
 
 /// The part of an object that a request reads and writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,12 +122,12 @@ impl Facet {
 /// Returns the metadata fields that a status update cannot change for this resource, as in upstream's status
 /// strategies.
 pub(super) fn kept_by_status(row: &Resource) -> &'static [&'static str] {
-    match row.plural.as_str() {
-        plural if row.is_custom() || STATUS_ONLY.contains(&plural) => &WRITTEN_WITH_STATUS,
-        "deployments" => &["labels"],
-        "pods" => &["ownerReferences"],
-        _ => &[],
-    }
+    const KEPT: [(WriteRule, &[&str]); 3] = [
+        (WriteRule::StatusOnly, &WRITTEN_WITH_STATUS),
+        (WriteRule::StatusKeepsLabels, &["labels"]),
+        (WriteRule::StatusKeepsOwners, &["ownerReferences"]),
+    ];
+    KEPT.into_iter().find(|(rule, _)| row.has(*rule)).map(|(_, fields)| fields).unwrap_or_default()
 }
 
 /// Copies `paths` from the body, along with its UID and resource version so that they are checked as

@@ -4,13 +4,12 @@
 use api::identity;
 
 use super::Core;
-use crate::{Resource, contract::Caller, limits};
+use crate::{Resource, catalog::WriteRule, contract::Caller, limits};
 
 /// In a large cluster, delays a node heartbeat until the next batching tick.
 pub(super) async fn wait_for_batch(core: &Core, caller: &Caller, row: &Resource) {
-    let is_heartbeat = row.plural == "leases"
-        && row.group == "coordination.k8s.io"
-        && identity::node_of(&caller.user, &caller.groups).is_some();
+    let is_heartbeat =
+        row.has(WriteRule::Heartbeats) && identity::node_of(&caller.user, &caller.groups).is_some();
     if is_heartbeat
         && core.cache(row).is_ok_and(|cache| cache.snapshot(0).len() >= limits::HEARTBEAT_LEASES_MIN)
     {

@@ -10,7 +10,9 @@ use api::{
 use serde_json::Value;
 
 use crate::{
-    Resource, clock,
+    Resource,
+    catalog::WriteRule,
+    clock,
     strategy::rules::IMMUTABLE,
     tree::{copy, object_at, set, take},
 };
@@ -110,7 +112,7 @@ pub(super) fn begin(row: &Resource, now: &str, object: &mut Value) {
     clear_system_fields(object);
     set(object, &["metadata", "uid"], clock::uid());
     set(object, &["metadata", "creationTimestamp"], now);
-    if row.has_generation() {
+    if row.has(WriteRule::Generation) {
         set(object, &["metadata", "generation"], 1);
     }
 }
@@ -162,7 +164,7 @@ pub(super) fn forbid_deletion(row: &Resource, old: &Value, new: &Value) -> Resul
 
 /// Increments the generation if the desired state changed.
 pub(super) fn count_generation(row: &Resource, old: &Value, new: &mut Value) {
-    if row.has_generation() && is_desired_state_changed(row, old, new) {
+    if row.has(WriteRule::Generation) && is_desired_state_changed(row, old, new) {
         set(new, &["metadata", "generation"], generation(old) + 1);
     }
 }

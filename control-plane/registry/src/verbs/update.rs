@@ -4,7 +4,12 @@ use api::{Reason, Status, meta, status::Cause};
 use serde_json::Value;
 
 use super::{Call, core::check_scope, create::create_object, facet::Facet, metadata, modify::Proposal};
-use crate::{catalog::decode, contract::Written, limits, tree::take};
+use crate::{
+    catalog::{WriteRule, decode},
+    contract::Written,
+    limits,
+    tree::take,
+};
 
 /// See [`crate::Registry::update`].
 pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, Status> {
@@ -24,7 +29,10 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
     }
     let modify = call.modify(&row, facet);
     let change = |old: &Value| {
-        if unconditional && matches!(facet, Facet::Main | Facet::Status) && row.requires_resource_version() {
+        if unconditional
+            && matches!(facet, Facet::Main | Facet::Status)
+            && row.has(WriteRule::ConditionalUpdate)
+        {
             let cause = Cause::invalid(
                 "metadata.resourceVersion",
                 &Value::from(0),

@@ -1,0 +1,57 @@
+//! The ways in which the generic write verbs differ between resources, as in the strategies of
+//! k8s.io/kubernetes `pkg/registry`. Each row of the resource table lists its rules.
+
+use super::Resource;
+
+/// A behavior of the write verbs that only some resources have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteRule {
+    /// `metadata.generation` counts changes of the spec.
+    Generation,
+    /// A PUT must specify the resource version.
+    ConditionalUpdate,
+    /// A PUT creates a missing object.
+    CreateOnUpdate,
+    /// A deletion returns the object instead of a `Status`.
+    ReturnsDeleted,
+    /// Finalizer names need no domain prefix.
+    AnyFinalizer,
+    /// `generateName` is validated only on create.
+    AnyLaterPrefix,
+    /// A status update changes no metadata.
+    StatusOnly,
+    /// A status update does not change the labels.
+    StatusKeepsLabels,
+    /// A status update does not change the owner references.
+    StatusKeepsOwners,
+    /// Updates by nodes are heartbeats, which a large cluster batches.
+    Heartbeats,
+    /// A create by a node takes over the placeholder that reserves its name.
+    Registration,
+    /// Admission measures the size of the object, so no part of it may stay unparsed.
+    ParsedWhole,
+}
+
+impl WriteRule {
+    /// The rules of every custom resource.
+    pub(crate) const CUSTOM: &[Self] = &[
+        Self::Generation,
+        Self::ConditionalUpdate,
+        Self::AnyFinalizer,
+        Self::AnyLaterPrefix,
+        Self::StatusOnly,
+    ];
+}
+
+impl Resource {
+    /// Whether the rule applies to this resource.
+    pub(crate) fn has(&self, rule: WriteRule) -> bool {
+        self.rules.contains(&rule)
+    }
+
+    /// Whether a PUT may create a missing object.
+    #[doc(hidden)]
+    pub fn create_on_update(&self) -> bool {
+        self.has(WriteRule::CreateOnUpdate)
+    }
+}
