@@ -100,23 +100,6 @@ impl Facet {
             Self::Scale => scale::with_replicas(row, old, &body),
         }
     }
-
-    /// Like [`Self::merge`], but for the result of a patch: a metadata field that is missing from it is
-    /// removed. A cloud-controller-manager relies on this to remove a Service's last finalizer.
-    pub(super) fn merge_patched(self, row: &Resource, old: &Value, patched: Value) -> Result<Value, Status> {
-        let writes_metadata = matches!(self, Self::Status | Self::Finalize | Self::Approval);
-        let is_removed = |field: &&str| {
-            writes_metadata
-                && old["metadata"].get(*field).is_some()
-                && patched["metadata"].get(*field).is_none()
-        };
-        let removed: Vec<&str> = WRITTEN_WITH_STATUS.into_iter().filter(is_removed).collect();
-        let mut new = self.merge(row, old, patched)?;
-        for field in removed {
-            take(&mut new, &["metadata", field]);
-        }
-        Ok(new)
-    }
 }
 
 /// Returns the metadata fields that a status update cannot change for this resource, as in upstream's status
@@ -137,7 +120,9 @@ pub(super) fn with_claims(old: &Value, body: &Value, paths: &[&[&str]]) -> Value
     for path in paths {
         copy(body, &mut new, path);
     }
-    copy_given(body, &mut new, &CLAIMS);
+    for field in CLAIMS.into_iter().filter(|field| body["metadata"].get(*field).is_some()) {
+        copy(body, &mut new, &["metadata", field]);
+    }
     new
 }
 
@@ -145,8 +130,9 @@ pub(super) fn with_claims(old: &Value, body: &Value, paths: &[&[&str]]) -> Value
 /// only the fields that differ are cloned.
 fn with_status(old: &Value, mut body: Value) -> Value {
     revert(old, &mut body, |key, _| matches!(key, "status" | "metadata"));
-    let is_written = |key: &str| CLAIMS.contains(&key) || WRITTEN_WITH_STATUS.contains(&key);
-    revert(&old["metadata"], &mut body["metadata"], |key, is_given| is_given && is_written(key));
+    let is_written =
+        |key: &str, is_given| is_given && CLAIMS.contains(&key) || WRITTEN_WITH_STATUS.contains(&key);
+    revert(&old["metadata"], &mut body["metadata"], is_written);
     body
 }
 
@@ -165,16 +151,10 @@ fn revert(old: &Value, new: &mut Value, is_exempt: impl Fn(&str, bool) -> bool) 
 
 fn with_metadata(old: &Value, body: &Value, paths: &[&[&str]]) -> Value {
     let mut new = with_claims(old, body, paths);
-    copy_given(body, &mut new, &WRITTEN_WITH_STATUS);
-    new
-}
-
-/// Copies the metadata fields present in `body`. In a subresource update, omitting a field does not remove
-/// it.
-fn copy_given(body: &Value, new: &mut Value, fields: &[&str]) {
-    for &field in fields.iter().filter(|field| body["metadata"].get(**field).is_some()) {
-        copy(body, new, &["metadata", field]);
+    for field in WRITTEN_WITH_STATUS {
+        copy(body, &mut new, &["metadata", field]);
     }
+    new
 }
 
 /// Ephemeral containers are added, never changed or removed.
@@ -225,14 +205,14 @@ mod tests {
         let metadata =
             json!({"name": "b", "uid": "2", "generateName": "b", "managedFields": 2, "annotations": 2});
         let body = json!({"metadata": metadata, "spec": 2, "data": 2, "status": 2});
-        let metadata = json!({"name": "a", "uid": "2", "labels": 1, "annotations": 2});
+        let metadata = json!({"name": "a", "uid": "2", "annotations": 2});
         assert_eq!(
             with_status(&old, body),
             json!({"metadata": metadata, "kind": "K", "spec": 1, "status": 2})
         );
         assert_eq!(
             with_status(&old, json!({})),
-            json!({"metadata": old["metadata"], "kind": "K", "spec": 1})
+            json!({"metadata": {"name": "a", "uid": "1"}, "kind": "K", "spec": 1})
         );
     }
 }

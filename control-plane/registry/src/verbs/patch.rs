@@ -168,7 +168,7 @@ impl Patcher<'_> {
             }
             _ => None,
         };
-        let mut object = self.facet.merge_patched(self.row, old, patched)?;
+        let mut object = self.facet.merge(self.row, old, patched)?;
         if let Some(owners) = owners {
             set(&mut object, &["metadata", "managedFields"], owners);
         }
