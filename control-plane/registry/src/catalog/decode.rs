@@ -119,4 +119,5 @@ pub(crate) fn to_stored(row: &Resource, object: &mut Value) {
     }
     conversion::to_stored(row, object);
     row.strategy.defaults(object);
+    row.strategy.status_defaults(object);
 }

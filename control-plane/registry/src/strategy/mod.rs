@@ -169,6 +169,9 @@ pub trait Strategy: Send + Sync {
     /// Applies computed defaults, after the schema's static ones.
     fn defaults(&self, _object: &mut Value) {}
 
+    /// Applies the defaults of the status. A status update runs only these, because it ignores the spec.
+    fn status_defaults(&self, _object: &mut Value) {}
+
     /// Initializes a new object and drops fields that clients may not set. The status has already been
     /// removed.
     fn prepare_create(&self, _context: Context<'_>, _object: &mut Value) {}

@@ -41,8 +41,8 @@ impl Strategy for Namespace {
         label(new);
     }
 
-    fn prepare_status(&self, _: Context<'_>, _: &Value, new: &mut Value) {
-        set_default(new, &["status", "phase"], "Active");
+    fn status_defaults(&self, object: &mut Value) {
+        set_default(object, &["status", "phase"], "Active");
     }
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {

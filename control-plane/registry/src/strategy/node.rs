@@ -40,12 +40,11 @@ impl Strategy for Node {
         crate::tree::set_default(object, &["status"], json!({}));
     }
 
-    fn prepare_status(&self, _: Context<'_>, _: &Value, new: &mut Value) {
-        // `allocatable` defaults to `capacity`.
-        if new.pointer("/status/allocatable").is_none()
-            && let Some(capacity) = new.pointer("/status/capacity").cloned()
+    fn status_defaults(&self, object: &mut Value) {
+        if object.pointer("/status/allocatable").is_none()
+            && let Some(capacity) = object.pointer("/status/capacity").cloned()
         {
-            set(new, &["status", "allocatable"], capacity);
+            set(object, &["status", "allocatable"], capacity);
         }
     }
 

@@ -40,6 +40,18 @@ impl Strategy for Pod {
         }
     }
 
+    /// Keeps `podIP` equal to the first of `podIPs`. On a mismatch `podIP` wins, because older writers update
+    /// only that field.
+    fn status_defaults(&self, object: &mut Value) {
+        let (single, first) = (text(object, "/status/podIP"), text(&object["status"]["podIPs"][0], "/ip"));
+        let (field, value) = match single {
+            _ if single == first => return,
+            "" => ("podIP", json!(first)),
+            _ => ("podIPs", json!([{"ip": single}])),
+        };
+        set(object, &["status", field], value);
+    }
+
     fn prepare_create(&self, _: Context<'_>, object: &mut Value) {
         let class = qos_class(object);
         set(object, &["status"], json!({"phase": "Pending", "qosClass": class}));
@@ -85,8 +97,10 @@ impl Strategy for Pod {
 
     fn validate_status(&self, context: Context<'_>, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         annotations::validate_change(old, new, causes);
-        if context.subresource == "resize" {
-            validate_resize(old, new, causes);
+        match context.subresource {
+            "resize" => validate_resize(old, new, causes),
+            "ephemeralcontainers" => validate_ephemeral(old, new, causes),
+            _ => {}
         }
     }
 
@@ -238,9 +252,26 @@ fn validate_gated_update(before: &Value, after: &Value, causes: &mut Vec<Cause>)
     }
 }
 
+fn is_mirror(pod: &Value) -> bool {
+    api::meta::annotation(pod, "kubernetes.io/config.mirror").is_some()
+}
+
+/// Validates that ephemeral containers are only added, and not to a mirror pod, whose node ignores its spec.
+fn validate_ephemeral(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    const LIST: &str = "/spec/ephemeralContainers";
+    if is_mirror(old) {
+        return causes.push(Cause::forbidden("", "static pods do not support ephemeral containers"));
+    }
+    for container in items(old.at(LIST)).filter(|old| !items(new.at(LIST)).any(|new| new == *old)) {
+        let name = text(container, "/name");
+        let why = format!("existing ephemeral containers {name:?} may not be removed or changed");
+        causes.push(Cause::forbidden("spec.ephemeralContainers", &why));
+    }
+}
+
 /// Validates a resize. It may change CPU and memory amounts, but not remove them or change the QoS class.
 fn validate_resize(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
-    if api::meta::annotation(old, "kubernetes.io/config.mirror").is_some() {
+    if is_mirror(old) {
         return causes.push(Cause::forbidden("", "static pods cannot be resized"));
     }
     if !same_containers(old, new, causes) {

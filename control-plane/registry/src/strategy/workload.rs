@@ -77,7 +77,6 @@ impl Strategy for Workload {
             Kind::DaemonSet => set_template_generation(object, template_generation(object).max(1)),
             Kind::ReplicationController | Kind::ReplicaSet | Kind::Deployment | Kind::StatefulSet => {}
         }
-        set(object, &["status"], self.first_status());
     }
 
     fn prepare_update(&self, _: Context<'_>, old: &Value, new: &mut Value) {
@@ -186,17 +185,6 @@ impl Strategy for Workload {
 }
 
 impl Workload {
-    fn first_status(&self) -> Value {
-        match self.kind {
-            Kind::ReplicationController | Kind::ReplicaSet => json!({"replicas": 0}),
-            Kind::StatefulSet => json!({"replicas": 0, "availableReplicas": 0}),
-            Kind::DaemonSet => {
-                json!({"currentNumberScheduled": 0, "desiredNumberScheduled": 0, "numberMisscheduled": 0, "numberReady": 0})
-            }
-            Kind::Deployment | Kind::Job => json!({}),
-        }
-    }
-
     fn validate_selector(&self, object: &Value, causes: &mut Vec<Cause>) {
         const LABELS: &str = "spec.template.metadata.labels";
         const DIFFERENT: &str = "`selector` does not match template `labels`";

@@ -104,6 +104,10 @@ impl Write<'_> {
     /// Sets the fields that the server computes for a new object.
     pub(super) fn prepare_create(&self, object: &mut Value) {
         self.row.strategy.prepare_create(self.context(), object);
+        self.complete_status(object);
+    }
+
+    fn complete_status(&self, object: &mut Value) {
         if self.row.has_status()
             && let Some(schema) = self.builtin_schema()
         {
@@ -126,6 +130,7 @@ impl Write<'_> {
                     copy(old, new, &["metadata", field]);
                 }
                 self.row.strategy.prepare_status(self.context(), old, new);
+                self.complete_status(new);
             }
             Facet::Finalize => {}
         }
@@ -242,7 +247,7 @@ impl Write<'_> {
         match (old, self.facet) {
             (None, _) => strategy.validate_create(object, &mut causes),
             (Some(old), Facet::Main) => strategy::validate_change(&**strategy, old, object, &mut causes),
-            (Some(old), Facet::Status | Facet::Approval | Facet::Resize) => {
+            (Some(old), Facet::Status | Facet::Approval | Facet::Resize | Facet::EphemeralContainers) => {
                 strategy.validate_status(self.context(), old, object, &mut causes);
                 if self.facet == Facet::Status && !self.row.is_custom() {
                     causes.extend(strategy::status::validate(&self.row.kind, old, object));

@@ -1,13 +1,13 @@
 //! Facets: the part of an object that a request reads and writes, as determined by its subresource.
 
-use api::{GroupVersionKind, Status, pointer::Pointer as _, status::Cause};
+use api::{GroupVersionKind, Status, pointer::Pointer as _};
 use serde_json::{Map, Value};
 
 use super::scale;
 use crate::{
     Resource,
     catalog::{Schema, WriteRule, conversion, decode},
-    strategy::rules::{entries, items, text},
+    strategy::rules::{entries, items},
     tree::{copy, items_mut, take},
 };
 
@@ -75,10 +75,13 @@ impl Facet {
     pub(super) fn to_stored(self, row: &Resource, body: &mut Value) {
         match self {
             Self::Scale => {}
-            // Apply defaults to a custom resource's status before validation. Readers see the defaulted
-            // values, so omitting a field must not bypass its validation rules.
-            _ if self == Self::Main || row.is_custom() => decode::to_stored(row, body),
-            _ => conversion::to_stored(row, body),
+            // A custom resource's status gets its defaults from the schema. Readers see the defaulted values,
+            // so omitting a field must not bypass its validation rules.
+            Self::Status if !row.is_custom() => {
+                conversion::to_stored(row, body);
+                row.strategy.status_defaults(body);
+            }
+            _ => decode::to_stored(row, body),
         }
     }
 
@@ -95,7 +98,7 @@ impl Facet {
             Self::Status => Ok(with_status(old, body)),
             Self::Finalize => Ok(with_metadata(old, &body, &[&["spec", "finalizers"]])),
             Self::Approval => Ok(with_metadata(old, &body, &[&["status", "conditions"]])),
-            Self::EphemeralContainers => with_ephemeral(row, old, &body),
+            Self::EphemeralContainers => Ok(with_claims(old, &body, &[&["spec", "ephemeralContainers"]])),
             Self::Resize => Ok(apply_resize(old, &body)),
             Self::Scale => scale::with_replicas(row, old, &body),
         }
@@ -155,23 +158,6 @@ fn with_metadata(old: &Value, body: &Value, paths: &[&[&str]]) -> Value {
         copy(body, &mut new, &["metadata", field]);
     }
     new
-}
-
-/// Ephemeral containers are added, never changed or removed.
-fn with_ephemeral(row: &Resource, old: &Value, body: &Value) -> Result<Value, Status> {
-    let mut new = with_claims(old, body, &[&["spec", "ephemeralContainers"]]);
-    row.strategy.defaults(&mut new);
-    let pointer = "/spec/ephemeralContainers";
-    for container in items(old.at(pointer)) {
-        let name = text(container, "/name");
-        if items(new.at(pointer)).any(|other| other == container) {
-            continue;
-        }
-        let why = format!("existing ephemeral containers {name:?} may not be removed or changed");
-        let cause = Cause::forbidden("spec.ephemeralContainers", &why);
-        return Err(Status::invalid(&row.group, &row.kind, api::meta::name(old), vec![cause]));
-    }
-    Ok(new)
 }
 
 fn apply_resize(old: &Value, body: &Value) -> Value {

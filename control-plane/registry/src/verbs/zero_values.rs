@@ -5,12 +5,24 @@
 use api::schema::{Field, Shape, Table, TypeId};
 use serde_json::{Map, Value};
 
-/// Sets a new object's status to its zero value if it is absent.
+/// Sets an absent status to its zero value, or adds the counts and flags that it lacks. Generated clients,
+/// such as Python's, require them.
 pub(super) fn add_status(table: &Table, ty: TypeId, object: &mut Value) {
-    if object.get("status").is_none()
-        && let Some(status) = table.field(ty, "status").and_then(|field| zero(table, field))
-    {
-        object["status"] = status;
+    let Some(field) = table.field(ty, "status") else { return };
+    match (object.get_mut("status"), &table.get(field.ty).shape) {
+        (Some(Value::Object(status)), Shape::Object { fields, .. }) => {
+            let is_scalar = |field: &&Field| !matches!(table.get(field.ty).shape, Shape::Object { .. });
+            for field in fields.iter().filter(is_scalar) {
+                if let Some(zero) = zero(table, field) {
+                    status.entry(field.name.as_str()).or_insert(zero);
+                }
+            }
+        }
+        _ => {
+            if let Some(zero) = zero(table, field) {
+                object["status"] = zero;
+            }
+        }
     }
 }
 

@@ -320,3 +320,27 @@ async fn a_node_cannot_report_the_pool_address_of_a_service() {
         assert_eq!(written.err().map(|status| status.code), expected, "{address}");
     }
 }
+
+#[tokio::test]
+async fn a_resize_defaults_requests_to_limits() {
+    let world = world().await;
+    let mut object = pod("p");
+    object["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "1"}});
+    let mut object = world.create("pods", object).await.unwrap();
+    object["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "2"}});
+    let resized = world.update_at(&at("pods", "p").subresource("resize"), object).await.unwrap();
+    assert_eq!(resized["spec"]["containers"][0]["resources"]["requests"], json!({"cpu": "2"}));
+}
+
+#[tokio::test]
+async fn a_mirror_pod_has_no_ephemeral_containers() {
+    let world = world().await;
+    let mut object = pod("p");
+    object["spec"]["nodeName"] = json!("n1");
+    object["metadata"]["annotations"] = json!({"kubernetes.io/config.mirror": "x"});
+    world.create("pods", object).await.unwrap();
+    let debugger = json!({"spec": {"ephemeralContainers": [{"name": "debug", "image": "busybox"}]}});
+    let refused =
+        world.merge(&at("pods", "p").subresource("ephemeralcontainers"), debugger).await.unwrap_err();
+    assert!(refused.message.contains("static pods do not support"), "{refused}");
+}

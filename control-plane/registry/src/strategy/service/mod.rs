@@ -95,8 +95,8 @@ impl Strategy for Service {
         mirror_addresses(new);
     }
 
-    fn prepare_status(&self, _: Context<'_>, _: &Value, new: &mut Value) {
-        for ingress in items_mut(new, "/status/loadBalancer/ingress") {
+    fn status_defaults(&self, object: &mut Value) {
+        for ingress in items_mut(object, "/status/loadBalancer/ingress") {
             if !text(ingress, "/ip").is_empty() {
                 set_default(ingress, &["ipMode"], "VIP");
             }
