@@ -167,8 +167,8 @@ pub fn selector_text(selector: &impl serde::Serialize) -> String {
     terms(&serde_json::to_value(selector).unwrap_or_default()).join(",")
 }
 
-/// Formats each requirement of a structured selector as text, without validation. Value sets are sorted, as
-/// in Kubernetes.
+/// Formats each requirement of a structured selector as text, without validation. Keys and value sets are
+/// sorted, as in Kubernetes.
 pub fn terms(selector: &Value) -> Vec<String> {
     let labels = selector["matchLabels"].as_object().into_iter().flatten();
     let labels = labels.map(|(key, value)| format!("{key}={}", text(value, "")));
@@ -184,7 +184,9 @@ pub fn terms(selector: &Value) -> Vec<String> {
             _ => key.to_owned(),
         }
     });
-    labels.chain(expressions).collect()
+    let mut terms: Vec<String> = labels.chain(expressions).collect();
+    terms.sort_by_cached_key(|term| term.trim_start_matches('!').split(['=', ' ']).next().map(str::to_owned));
+    terms
 }
 
 fn checked_operator(name: &str, values: &[String]) -> Result<Operator, Invalid> {

@@ -85,6 +85,28 @@ impl Facet {
         }
     }
 
+    /// Drops from an apply configuration what this facet cannot write, so that its field manager does not own
+    /// it. Manifests exported from a cluster contain both the spec and the status.
+    pub(super) fn restrict_applied(self, row: &Resource, object: &mut Value) {
+        let (roots, metadata): (&[&str], &[&str]) = match self {
+            Self::Main if row.has_status() => (&["status"], &[]),
+            Self::Status => (&["spec"], kept_by_status(row)),
+            Self::EphemeralContainers | Self::Resize => (&["status"], &WRITTEN_WITH_STATUS),
+            Self::Main | Self::Scale | Self::Finalize | Self::Approval => return,
+        };
+        roots.iter().for_each(|&root| _ = take(object, &[root]));
+        metadata.iter().for_each(|&field| _ = take(object, &["metadata", field]));
+        let Some(spec) = object.get_mut("spec") else { return };
+        if self == Self::EphemeralContainers {
+            keep_only(spec, &["ephemeralContainers"]);
+        } else if self == Self::Resize {
+            keep_only(spec, &["containers", "initContainers", "resources"]);
+            for list in ["/containers", "/initContainers"] {
+                items_mut(spec, list).for_each(|one| keep_only(one, &["name", "resizePolicy", "resources"]));
+            }
+        }
+    }
+
     /// Returns `old` with this facet's fields replaced from `body`. Both are in their storage version.
     pub(super) fn merge(self, row: &Resource, old: &Value, body: Value) -> Result<Value, Status> {
         match self {
@@ -158,6 +180,12 @@ fn with_metadata(old: &Value, body: &Value, paths: &[&[&str]]) -> Value {
         copy(body, &mut new, &["metadata", field]);
     }
     new
+}
+
+fn keep_only(object: &mut Value, keys: &[&str]) {
+    if let Some(fields) = object.as_object_mut() {
+        fields.retain(|key, _| keys.contains(&key.as_str()));
+    }
 }
 
 fn apply_resize(old: &Value, body: &Value) -> Value {

@@ -16,7 +16,7 @@ use super::{
     Call,
     core::check_scope,
     create::create_object,
-    facet::{self, Facet},
+    facet::Facet,
     metadata,
     modify::{Proposal, Reads},
     scale,
@@ -43,18 +43,7 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
     if let PatchBody::Apply { object, .. } = &mut body {
         decode::check_applied(&patcher.kind, patcher.schema.as_ref(), object)?;
         metadata::identify(&row, target, object)?;
-        // Drop what this endpoint cannot write, so that the field manager does not own it. Manifests exported
-        // from a cluster contain both the spec and the status.
-        match facet {
-            Facet::Main if row.has_status() => drop(take(object, &["status"])),
-            Facet::Status => {
-                take(object, &["spec"]);
-                for field in facet::kept_by_status(&row) {
-                    take(object, &["metadata", field]);
-                }
-            }
-            _ => {}
-        }
+        facet.restrict_applied(&row, object);
         if options.field_manager.is_empty() {
             return Err(Status::failure(
                 Reason::Invalid,
@@ -161,9 +150,11 @@ impl Patcher<'_> {
         // Only a server-side apply changes `managedFields` through a subresource.
         let owners = match (body, self.facet) {
             (PatchBody::Apply { object, force }, Facet::Scale) => {
-                self.owners_after_scaling(old, object, *force)?
+                let mut parent = self.scaled_parent(old, object, *force)?;
+                copy(&scale::of(self.row, &parent), &mut patched, &["spec"]);
+                take(&mut parent, &["metadata", "managedFields"])
             }
-            (PatchBody::Apply { .. }, Facet::Status | Facet::Finalize | Facet::Approval) => {
+            (PatchBody::Apply { .. }, facet) if facet != Facet::Main => {
                 take(&mut patched, &["metadata", "managedFields"])
             }
             _ => None,
@@ -175,20 +166,14 @@ impl Patcher<'_> {
         Ok(Proposal { object, warnings, applied })
     }
 
-    /// Applies the replica count of a `Scale` to its parent, which records the owners of that field. Returns
-    /// the parent's new `managedFields`, or a conflict.
-    fn owners_after_scaling(
-        &self,
-        old: &Value,
-        applied: &Value,
-        force: bool,
-    ) -> Result<Option<Value>, Status> {
+    /// Applies the replica count of a `Scale` to its parent, which records the owners of that field. The count
+    /// is removed if its only owner omits it.
+    fn scaled_parent(&self, old: &Value, applied: &Value, force: bool) -> Result<Value, Status> {
         let mut parent = json!({"apiVersion": self.row.api_version(), "kind": self.row.kind});
         if let Some(replicas) = applied.pointer("/spec/replicas") {
             scale::set_replicas(self.row, &mut parent, replicas.clone());
         }
-        let mut merged = self.applied(self.row.schema.as_ref(), Some(old), &parent, force)?;
-        Ok(take(&mut merged, &["metadata", "managedFields"]))
+        self.applied(self.row.schema.as_ref(), Some(old), &parent, force)
     }
 
     fn apply_patch(&self, view: &Value, body: &PatchBody) -> Result<Value, Status> {

@@ -33,7 +33,9 @@ pub(super) fn of(row: &Resource, object: &Value) -> Value {
         }
     }
     let mut spec = json!({});
-    if let Some(replicas) = count(row, object, |paths| &paths.wanted, "/spec/replicas") {
+    if let Some(replicas) =
+        count(row, object, |paths| &paths.wanted, "/spec/replicas").filter(|count| **count != 0)
+    {
         set(&mut spec, &["replicas"], replicas.clone());
     }
     let running = count(row, object, |paths| &paths.running, "/status/replicas");

@@ -344,3 +344,21 @@ async fn a_mirror_pod_has_no_ephemeral_containers() {
         world.merge(&at("pods", "p").subresource("ephemeralcontainers"), debugger).await.unwrap_err();
     assert!(refused.message.contains("static pods do not support"), "{refused}");
 }
+
+#[tokio::test]
+async fn an_apply_to_a_subresource_owns_only_what_it_writes() {
+    let world = world().await;
+    world.create("pods", pod("p")).await.unwrap();
+    let spec = json!({"hostname": "h", "ephemeralContainers": [{"name": "debug", "image": "busybox"}],
+        "containers": [{"name": "c", "image": "other", "resizePolicy": [{"resourceName": "cpu", "restartPolicy": "NotRequired"}]}]});
+    for (subresource, owned) in
+        [("resize", "f:resizePolicy"), ("ephemeralcontainers", "f:ephemeralContainers")]
+    {
+        let object = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec});
+        let target = at("pods", "p").subresource(subresource);
+        let applied = world.patch(&target, PatchBody::Apply { object, force: false }).await.unwrap();
+        let entries = applied["metadata"]["managedFields"].as_array().unwrap();
+        let entry = entries.iter().find(|entry| entry["subresource"] == subresource).unwrap().to_string();
+        assert!(entry.contains(owned) && !entry.contains("f:hostname"), "{entry}");
+    }
+}

@@ -140,6 +140,25 @@ async fn scale_is_a_view_of_replicas() {
 }
 
 #[tokio::test]
+async fn a_scale_sorts_its_selector_and_its_only_owner_scales_to_zero_by_omitting_the_count() {
+    let world = world().await;
+    let mut object = deployment("web");
+    object["spec"]["selector"]["matchExpressions"] = json!([{"key": "a", "operator": "DoesNotExist"}]);
+    world.create("deployments", object).await.unwrap();
+    let target = at("deployments", "web").subresource("scale");
+    for (spec, expected) in [
+        (json!({}), json!({"replicas": 2})),
+        (json!({"replicas": 3}), json!({"replicas": 3})),
+        (json!({}), json!({})),
+    ] {
+        let object = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "web"}, "spec": spec});
+        let scale = world.patch(&target, PatchBody::Apply { object, force: true }).await.unwrap();
+        assert_eq!((&scale["spec"], &scale["status"]["selector"]), (&expected, &json!("!a,app=web")));
+    }
+    assert_eq!(world.get("deployments", "web").await.unwrap()["spec"]["replicas"], 0);
+}
+
+#[tokio::test]
 async fn every_stored_kind_can_be_listed_and_its_row_is_complete() {
     let world = bare().await;
     let catalog = world.registry.catalog();
