@@ -40,7 +40,11 @@ pub(crate) fn to_stored(row: &Resource, object: &mut Value) {
 /// Translates a field selector path from the served API version of `row` to the storage version. Returns
 /// `None` if the path is the same in both.
 pub(crate) fn stored_field(row: &Resource, field: &str) -> Option<String> {
-    if row.group == "events.k8s.io" { event::core_field(field) } else { None }
+    match (row.group.as_str(), row.plural.as_str(), field) {
+        ("events.k8s.io", ..) => event::core_field(field),
+        ("", "pods", "spec.host") => Some("spec.nodeName".to_owned()),
+        _ => None,
+    }
 }
 
 /// The annotations that preserve HorizontalPodAutoscaler fields that `autoscaling/v1` cannot represent, as

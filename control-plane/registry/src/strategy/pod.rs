@@ -1,5 +1,7 @@
 //! The Pod strategy: QoS classes, update validation and graceful deletion.
 
+use std::collections::{BTreeMap, VecDeque};
+
 use api::{pointer::Pointer as _, status::Cause};
 use serde_json::{Value, json};
 
@@ -7,7 +9,7 @@ use super::{
     Context, Grace, Selectable, Strategy, label_keys,
     pod_rules::{self, annotations},
     pod_spec,
-    rules::{entries, items, quantity, same, text},
+    rules::{entries, immutable, items, quantity, same, text},
     warnings,
 };
 use crate::tree::{copy, items_mut, set, set_default, take};
@@ -23,6 +25,8 @@ const FIELDS: &[Selectable] = &[
     Selectable::or("spec.hostNetwork", &["spec", "hostNetwork"], "false"),
     Selectable::text("status.phase", &["status", "phase"]),
     Selectable::text("status.podIP", &["status", "podIP"]),
+    // Upstream accepts this field, but its value is always empty.
+    Selectable::text("status.podIPs", &["status", "podIPs"]),
     Selectable::text("status.nominatedNodeName", &["status", "nominatedNodeName"]),
 ];
 
@@ -72,10 +76,16 @@ impl Strategy for Pod {
         &["affinity", "containers", "initContainers", "securityContext", "tolerations", "volumes"]
     }
 
-    fn prepare_status(&self, _: Context<'_>, old: &Value, new: &mut Value) {
-        if let Some(class) = old.at("/status/qosClass") {
+    fn prepare_status(&self, context: Context<'_>, old: &Value, new: &mut Value) {
+        // Node agents report the class that they compute, which can differ for a mirror pod or a pod stored by
+        // an earlier version. Refusing it would freeze the pod's status.
+        let is_node = api::identity::node_of(&context.caller.user, &context.caller.groups).is_some();
+        if let Some(class) = old.at("/status/qosClass")
+            && (is_node || text(new, "/status/qosClass").is_empty())
+        {
             set(new, &["status", "qosClass"], class.clone());
         }
+        keep_observed_generations(old, new);
         keep_claim_statuses(old, new);
     }
 
@@ -100,6 +110,9 @@ impl Strategy for Pod {
         match context.subresource {
             "resize" => validate_resize(old, new, causes),
             "ephemeralcontainers" => validate_ephemeral(old, new, causes),
+            _ if old.at("/status/qosClass").is_some() => {
+                immutable("status.qosClass", "/status/qosClass", old, new, causes)
+            }
             _ => {}
         }
     }
@@ -136,6 +149,27 @@ impl Strategy for Pod {
     }
 }
 
+/// Preserves the `observedGeneration` of the status and of its conditions, which older clients drop on update.
+fn keep_observed_generations(old: &Value, new: &mut Value) {
+    let keep = |old: &Value, new: &mut Value| {
+        if new["observedGeneration"].is_null() {
+            copy(old, new, &["observedGeneration"]);
+        }
+    };
+    let Some(status) = new.get_mut("status") else { return };
+    keep(&old["status"], status);
+    // A type may occur more than once, so each stored condition is used only once.
+    let mut stored: BTreeMap<&str, VecDeque<&Value>> = BTreeMap::new();
+    for condition in items(old.at("/status/conditions")) {
+        stored.entry(text(condition, "/type")).or_default().push_back(condition);
+    }
+    for condition in items_mut(status, "/conditions") {
+        if let Some(before) = stored.get_mut(text(condition, "/type")).and_then(VecDeque::pop_front) {
+            keep(before, condition);
+        }
+    }
+}
+
 /// Preserves the pod status fields that name its ResourceClaims, which older clients drop on update. Without
 /// them, those claims could never be released.
 fn keep_claim_statuses(old: &Value, new: &mut Value) {
@@ -163,7 +197,7 @@ pub(crate) fn qos_class(pod: &Value) -> &'static str {
             };
             let (limit, request) = (amount("limits"), amount("requests"));
             any |= limit.is_some() || request.is_some();
-            guaranteed &= limit.is_some() && request.is_none_or(|request| Some(request) == limit);
+            guaranteed &= limit.is_some() && request == limit;
         }
     }
     match (any, guaranteed) {
@@ -415,6 +449,10 @@ mod tests {
             (
                 json!({"limits": {"cpu": "1000m", "memory": "1024Mi"}, "requests": {"cpu": "1", "memory": "1Gi"}}),
                 "Guaranteed",
+            ),
+            (
+                json!({"limits": {"cpu": "1", "memory": "1Gi"}, "requests": {"cpu": "0", "memory": "1Gi"}}),
+                "Burstable",
             ),
             (json!({"requests": {"ephemeral-storage": "1Gi"}}), "BestEffort"),
         ] {

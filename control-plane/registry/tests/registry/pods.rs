@@ -362,3 +362,17 @@ async fn an_apply_to_a_subresource_owns_only_what_it_writes() {
         assert!(entry.contains(owned) && !entry.contains("f:hostname"), "{entry}");
     }
 }
+
+#[tokio::test]
+async fn pods_are_selected_by_legacy_fields_and_their_node_cannot_change_the_qos_class() {
+    let world = world().await;
+    world.create("pods", pod("p")).await.unwrap();
+    world.bind("p", "n1").await.unwrap();
+    for (selector, count) in [("spec.host=n1", 1), ("spec.host=n2", 0), ("status.podIPs=", 1)] {
+        let options = registry::ListOptions { field_selector: selector.into(), ..Default::default() };
+        assert_eq!(world.list("pods", options).await.unwrap().items.len(), count, "{selector}");
+    }
+    let patch = PatchBody::Merge(json!({"status": {"qosClass": "Burstable"}}));
+    world.patch_as(&as_node("n1"), &at("pods", "p").subresource("status"), patch).await.unwrap();
+    assert_eq!(world.get("pods", "p").await.unwrap()["status"]["qosClass"], "BestEffort");
+}
