@@ -8,12 +8,15 @@ use super::{
     resource_quota::COUNTS,
     rules::{entries, items, one_of, quantity, same, text},
 };
-use crate::tree::set;
+use crate::tree::{set, take};
 
 /// The Node strategy.
 pub(super) struct Node;
 
 const FIELDS: &[Selectable] = &[Selectable::or("spec.unschedulable", &["spec", "unschedulable"], "false")];
+
+/// The fields of a feature that Kubernetes has removed.
+const DYNAMIC_CONFIG: [[&str; 2]; 2] = [["spec", "configSource"], ["status", "config"]];
 
 impl Strategy for Node {
     fn selectable(&self) -> &'static [Selectable] {
@@ -38,6 +41,24 @@ impl Strategy for Node {
     fn prepare_create(&self, _: Context<'_>, object: &mut Value) {
         crate::tree::set_default(object, &["spec"], json!({}));
         crate::tree::set_default(object, &["status"], json!({}));
+        DYNAMIC_CONFIG.iter().for_each(|path| _ = take(object, path));
+    }
+
+    fn prepare_update(&self, _: Context<'_>, old: &Value, new: &mut Value) {
+        drop_dynamic_config(old, new);
+    }
+
+    fn prepare_status(&self, _: Context<'_>, old: &Value, new: &mut Value) {
+        drop_dynamic_config(old, new);
+    }
+
+    fn warnings(&self, _: Option<&Value>, new: &Value) -> Vec<String> {
+        let obsolete = [
+            ("configSource", "the feature is removed"),
+            ("externalID", "this field is deprecated, and is unused by Kubernetes"),
+        ];
+        let used = obsolete.into_iter().filter(|(field, _)| new["spec"].get(*field).is_some());
+        used.map(|(field, why)| format!("spec.{field}: {why}")).collect()
     }
 
     fn status_defaults(&self, object: &mut Value) {
@@ -66,12 +87,22 @@ impl Strategy for Node {
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+        if !same(old.pointer("/spec/externalID"), new.pointer("/spec/externalID")) {
+            causes.push(Cause::forbidden("spec.externalID", "may not be updated"));
+        }
         for field in ["podCIDR", "podCIDRs", "providerID"] {
             let pointer = format!("/spec/{field}");
             if !same(old.pointer(&pointer), None) && !same(old.pointer(&pointer), new.pointer(&pointer)) {
                 causes.push(Cause::forbidden(format!("spec.{field}"), "node updates may only change labels, taints, or capacity (or configSource, if the DynamicKubeletConfig feature gate is enabled)"));
             }
         }
+    }
+}
+
+/// Drops the fields of the dynamic kubelet configuration, unless the stored Node has them.
+fn drop_dynamic_config(old: &Value, new: &mut Value) {
+    for path in DYNAMIC_CONFIG.iter().filter(|[root, field]| old[*root][*field].is_null()) {
+        take(new, path);
     }
 }
 
