@@ -10,7 +10,7 @@ use super::{
     rules::{IMMUTABLE, entries, immutable, items, one_of, quantities, quantity, same, text},
     warnings,
 };
-use crate::tree::{copy, set, set_default, take};
+use crate::tree::{copy, items_mut, set, set_default, take};
 
 /// The PersistentVolume strategy.
 pub(super) struct PersistentVolume;
@@ -40,6 +40,31 @@ const NO_SOURCES: [&str; 9] = [
 
 fn sources(volume: &Value) -> impl Iterator<Item = (&String, &Value)> {
     entries(volume.get("spec")).filter(|(field, _)| !NO_SOURCES.contains(&field.as_str()))
+}
+
+/// Deprecated node labels and their successors.
+const BETA_LABELS: [(&str, &str); 5] = [
+    ("beta.kubernetes.io/arch", "kubernetes.io/arch"),
+    ("beta.kubernetes.io/instance-type", "node.kubernetes.io/instance-type"),
+    ("beta.kubernetes.io/os", "kubernetes.io/os"),
+    ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
+    ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
+];
+
+/// Whether a node affinity is unchanged, except that deprecated labels may be replaced by their successors.
+fn is_same_affinity(old: &Value, new: &Value) -> bool {
+    const TERMS: &str = "/required/nodeSelectorTerms";
+    let mut renamed = old.clone();
+    for (before, after) in items_mut(&mut renamed, TERMS).zip(items(new.pointer(TERMS))) {
+        for (before, after) in
+            items_mut(before, "/matchExpressions").zip(items(after.get("matchExpressions")))
+        {
+            if BETA_LABELS.iter().any(|(beta, stable)| before["key"] == *beta && after["key"] == *stable) {
+                copy(after, before, &["key"]);
+            }
+        }
+    }
+    renamed == *new
 }
 
 impl Strategy for PersistentVolume {
@@ -166,7 +191,9 @@ impl Strategy for PersistentVolume {
             ));
         }
         let affinity = "/spec/nodeAffinity";
-        if !has_moved && old.pointer(affinity).is_some() && old.pointer(affinity) != new.pointer(affinity) {
+        if !has_moved
+            && old.pointer(affinity).is_some_and(|old| !is_same_affinity(old, &new["spec"]["nodeAffinity"]))
+        {
             let bad_value = new.pointer(affinity).unwrap_or(&Value::Null);
             causes.push(Cause::invalid("nodeAffinity", bad_value, IMMUTABLE));
         }
