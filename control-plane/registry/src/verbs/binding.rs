@@ -41,7 +41,10 @@ pub(super) async fn bind(call: Call<'_>, mut body: Value) -> Result<Written, Sta
     let call = Call { target: &target, ..call };
     let modify = call.modify(&row, Facet::Status);
     let written = modify
-        .run(|old| Ok(Proposal { object: bound(old, &body)?, warnings: Vec::new(), applied: true }))
+        .run(|old| {
+            metadata::check_current(&row, old, &body)?;
+            Ok(Proposal { object: bound(old, &body)?, warnings: Vec::new(), applied: true })
+        })
         .await?;
     if written.is_none() {
         return Err(Status::not_found(&row.group_resource(), &target.name));
@@ -63,7 +66,6 @@ fn validate(body: &Value, name: &str) -> Result<(), Status> {
 
 /// Returns the pod with its node assigned. Fails if it is already bound, terminating or gated.
 fn bound(old: &Value, body: &Value) -> Result<Value, Status> {
-    let resource = api::GroupResource { group: String::new(), resource: "pods".into() };
     let name = meta::name(old);
     let conflict = |why: &str| {
         Status::failure(
@@ -71,14 +73,6 @@ fn bound(old: &Value, body: &Value) -> Result<Value, Status> {
             format!("Operation cannot be fulfilled on pods/binding {name:?}: {why}"),
         )
     };
-    let claimed = meta::uid(body);
-    if !claimed.is_empty() && claimed != meta::uid(old) {
-        let why = format!(
-            "Precondition failed: UID in precondition: {claimed}, UID in object meta: {}",
-            meta::uid(old)
-        );
-        return Err(Status::conflict(&resource, name, &why));
-    }
     if meta::is_terminating(old) {
         return Err(conflict(&format!("pod {name} is being deleted, cannot be assigned to a host")));
     }

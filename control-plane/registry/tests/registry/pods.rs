@@ -79,6 +79,8 @@ async fn only_a_few_fields_of_a_pod_may_change() {
 async fn a_pod_is_bound_once() {
     let world = world().await;
     world.create("pods", pod("p")).await.unwrap();
+    let stale = json!({"metadata": {"resourceVersion": "1"}, "target": {"name": "n1"}});
+    assert_eq!(world.create_at(&at("pods", "p").subresource("binding"), stale).await.unwrap_err().code, 409);
     assert_eq!(world.bind("p", "n1").await.unwrap()["status"], "Success");
     let bound = world.get("pods", "p").await.unwrap();
     assert_eq!(bound["spec"]["nodeName"], "n1");
