@@ -336,3 +336,7 @@ pub const PURGE_COPIES_POLL: Duration = Duration::from_millis(250);
 pub const PAST_VIEW_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Interval between evictions of unused historical catalogs.
 pub const PAST_UPKEEP_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Maximum number of unconfirmed evictions that a PodDisruptionBudget may list before it refuses more, as
+/// upstream. It bounds the object's size while the disruption controller is down.
+pub const DISRUPTED_PODS_MAX: usize = 2000;

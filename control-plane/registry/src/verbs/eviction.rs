@@ -8,7 +8,7 @@ use api::{
 };
 use serde_json::{Value, json};
 
-use super::{Call, delete, facet::Facet, metadata, modify::Proposal, unstored_requests};
+use super::{Call, delete, facet::Facet, metadata, modify::Proposal, unsafe_delete, unstored_requests};
 use crate::{
     Resource,
     admission::Operation,
@@ -18,7 +18,7 @@ use crate::{
     limits,
     strategy::{
         pod,
-        rules::{items, text},
+        rules::{entries, items, text},
     },
     tree::set,
 };
@@ -38,6 +38,11 @@ pub(super) async fn evict(call: Call<'_>, mut body: Value) -> Result<Written, St
     let pod_target = Target { subresource: String::new(), ..target.clone() };
     let row = core.row(&pod_target.scope)?;
     metadata::identify(&row, &pod_target, &mut body)?;
+    if body["deleteOptions"][unsafe_delete::OPTION] == true {
+        let field = format!("deleteOptions.{}", unsafe_delete::OPTION);
+        let cause = Cause::invalid(field, &true.into(), "cannot be set for a pod eviction");
+        return Err(Status::invalid(&kind.group, &kind.kind, &target.name, vec![cause]));
+    }
     let mut options = options.clone();
     options.dry_run |= items(body.pointer("/deleteOptions/dryRun")).any(|stage| stage == "All");
     let call = Call { options: &options, ..call };
@@ -160,7 +165,9 @@ async fn spend_budget(call: Call<'_>, namespace: &str, pod: &Value) -> Result<bo
         }
     };
     let target = Target::new(resource, namespace, name).subresource("status");
-    let modify = Call { target: &target, ..call }.modify(&row, Facet::Status);
+    // The user needs no permission for the budget, so admission must not see the user either.
+    let server = Caller::server();
+    let modify = Call { caller: &server, target: &target, ..call }.modify(&row, Facet::Status);
     let pod_name = meta::name(pod).to_owned();
     modify
         .run(|old| Ok(Proposal { object: spend(old, &pod_name)?, warnings: Vec::new(), applied: true }))
@@ -183,9 +190,19 @@ fn spend(old: &Value, pod: &str) -> Result<Value, Status> {
     if observed < meta::generation(old) {
         return refuse(Some(10), "is still being processed by the server.".to_owned());
     }
+    let forbid = |why: &str| {
+        let resource = api::GroupResource { group: "policy".into(), resource: "poddisruptionbudget".into() };
+        Err(Status::forbidden(&resource, meta::name(old), why))
+    };
+    if allowed < 0 {
+        return forbid("the number of allowed disruptions is negative");
+    }
+    if entries(old.pointer("/status/disruptedPods")).count() > limits::DISRUPTED_PODS_MAX {
+        return forbid("too many evictions are not yet confirmed by the disruption controller");
+    }
     // Omit Retry-After, which would make client libraries retry on their own. The drain tool should decide
     // how long to wait.
-    if allowed <= 0 {
+    if allowed == 0 {
         let count = |field: &str| old.pointer(field).and_then(Value::as_i64).unwrap_or(0);
         let (wanted, healthy) = (count("/status/desiredHealthy"), count("/status/currentHealthy"));
         return refuse(None, format!("needs {wanted} healthy pods and has {healthy} currently"));
@@ -193,5 +210,25 @@ fn spend(old: &Value, pod: &str) -> Result<Value, Status> {
     let mut new = old.clone();
     set(&mut new, &["status", "disruptionsAllowed"], allowed - 1);
     set(&mut new, &["status", "disruptedPods", pod], clock::now());
+    if allowed == 1 {
+        let why = json!({"reason": "InsufficientPods", "message": "", "observedGeneration": observed});
+        pod::set_condition(&mut new, "DisruptionAllowed", "False", &clock::now(), why);
+    }
     Ok(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_negative_or_overfull_budget_forbids_evictions() {
+        for (allowed, pods, code) in
+            [(1, 2000, None), (1, 2001, Some(403)), (-1, 0, Some(403)), (0, 0, Some(429))]
+        {
+            let pods: Value = (0..pods).map(|number: u32| (number.to_string(), "")).collect();
+            let budget = json!({"status": {"disruptionsAllowed": allowed, "disruptedPods": pods}});
+            assert_eq!(spend(&budget, "p").err().map(|status| status.code), code);
+        }
+    }
 }

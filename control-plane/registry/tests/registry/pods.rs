@@ -111,7 +111,14 @@ async fn an_eviction_spends_the_disruption_budget() {
     let evict = async |name: &str| {
         world.create_at(&at("pods", name).subresource("eviction"), json!({"metadata": {"name": name}})).await
     };
+    let forced = json!({"deleteOptions": {"ignoreStoreReadErrorWithClusterBreakingPotential": true}});
+    assert_eq!(
+        world.create_at(&at("pods", "a").subresource("eviction"), forced).await.unwrap_err().code,
+        422
+    );
     evict("a").await.unwrap();
+    let spent = world.get("poddisruptionbudgets", "pdb").await.unwrap();
+    assert_eq!(spent["status"]["conditions"][0]["reason"], "InsufficientPods");
     let evicted = world.get("pods", "a").await.unwrap();
     assert!(evicted["metadata"]["deletionTimestamp"].is_string());
     let conditions = evicted["status"]["conditions"].as_array().unwrap();

@@ -229,6 +229,26 @@ async fn a_webhook_sees_the_version_that_it_knows() {
 }
 
 #[tokio::test]
+async fn an_eviction_spends_the_budget_as_the_server() {
+    let (world, fake) = with(|_, _| Ok(json!({"allowed": true}))).await;
+    world.create("pods", pod("p")).await.unwrap();
+    let budget = json!({"metadata": {"name": "b"}, "spec": {"selector": {}}});
+    world.create("poddisruptionbudgets", budget).await.unwrap();
+    for (target, status) in [
+        (at("pods", "p"), json!({"phase": "Running"})),
+        (at("poddisruptionbudgets", "b"), json!({"disruptionsAllowed": 1, "observedGeneration": 1})),
+    ] {
+        world.merge(&target.subresource("status"), json!({"status": status})).await.unwrap();
+    }
+    configure(&world, "validating", "a", json!([webhook("v", &["poddisruptionbudgets/status"], json!({}))]))
+        .await;
+    world.create_at(&at("pods", "p").subresource("eviction"), json!({})).await.unwrap();
+    assert!(fake.requests().is_empty(), "the server's own writes skip webhooks");
+    let budget = world.get("poddisruptionbudgets", "b").await.unwrap();
+    assert_eq!(budget["status"]["disruptionsAllowed"], 0);
+}
+
+#[tokio::test]
 async fn webhooks_receive_bindings_evictions_and_connections() {
     let (world, fake) = with(|_, request| match request["subResource"].as_str() {
         Some("attach") => Ok(json!({"allowed": false, "status": {"message": "not here"}})),
