@@ -297,6 +297,13 @@ enum DeletionPlan {
 
 /// Decides whether to remove the object or mark it as terminating.
 fn plan_deletion(row: &Resource, parsed_options: &ParsedOptions, old: &Value, now: &str) -> DeletionPlan {
+    let before_s = old.at("/metadata/deletionGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(0);
+    let requested_s = parsed_options.grace_s.map(|seconds| if seconds < 0 { 1 } else { seconds });
+    let shorter_s = requested_s.filter(|seconds| *seconds < before_s);
+    // A repeated deletion has an effect during the grace period only if it shortens the period.
+    if meta::is_terminating(old) && before_s > 0 && shorter_s.is_none() {
+        return DeletionPlan::Unchanged;
+    }
     let mut object = old.clone();
     if let Some(finalizers) = parsed_options.finalizers(row, old) {
         match finalizers.is_empty() {
@@ -309,9 +316,9 @@ fn plan_deletion(row: &Resource, parsed_options: &ParsedOptions, old: &Value, no
         Grace::None => 0,
         Grace::Seconds(seconds) => seconds,
     };
-    if meta::is_terminating(old) {
-        shorten(&mut object, old, grace_s, parsed_options.grace_s.is_some());
-    } else {
+    if let Some(shorter_s) = shorter_s {
+        shorten(&mut object, before_s, shorter_s, now);
+    } else if !meta::is_terminating(old) {
         set(&mut object, &["metadata", "deletionTimestamp"], clock::after(now, grace_s));
         set(&mut object, &["metadata", "deletionGracePeriodSeconds"], grace_s);
         if row.has(WriteRule::Generation) {
@@ -329,13 +336,37 @@ fn plan_deletion(row: &Resource, parsed_options: &ParsedOptions, old: &Value, no
     }
 }
 
-/// A repeated deletion may shorten the grace period, but never extend it.
-fn shorten(object: &mut Value, old: &Value, grace_s: i64, requested: bool) {
-    let before_s = old.at("/metadata/deletionGracePeriodSeconds").and_then(Value::as_i64).unwrap_or(0);
-    if !requested || grace_s >= before_s {
-        return;
-    }
-    let due = text(old, "/metadata/deletionTimestamp");
-    set(object, &["metadata", "deletionTimestamp"], clock::after(due, grace_s - before_s));
+/// Shortens the grace period. If the new deadline has passed, a graceful deletion still leaves the removal to
+/// the pod's node.
+fn shorten(object: &mut Value, before_s: i64, grace_s: i64, now: &str) {
+    let due = clock::after(text(object, "/metadata/deletionTimestamp"), grace_s - before_s);
+    let (due, grace_s) = if due.as_str() <= now { (now, grace_s.min(1)) } else { (due.as_str(), grace_s) };
+    set(object, &["metadata", "deletionTimestamp"], due);
     set(object, &["metadata", "deletionGracePeriodSeconds"], grace_s);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_deletion_only_shortens_the_grace_period_and_never_into_the_past() {
+        let catalog = crate::Catalog::builtin();
+        let row = catalog.get(&api::GroupVersionResource::new("", "v1", "pods")).unwrap();
+        let time = |second: i64| clock::after("2026-01-01T00:00:00Z", second);
+        let pod = |due: i64, grace_s: i64| {
+            json!({"metadata": {"deletionTimestamp": time(due), "deletionGracePeriodSeconds": grace_s},
+                "spec": {"nodeName": "n"}, "status": {"phase": "Failed"}})
+        };
+        for (grace_s, expected) in [
+            (None, DeletionPlan::Unchanged),
+            (Some(30), DeletionPlan::Unchanged),
+            (Some(20), DeletionPlan::MarkTerminating(pod(20, 20))),
+            (Some(5), DeletionPlan::MarkTerminating(pod(10, 1))),
+            (Some(0), DeletionPlan::Remove),
+        ] {
+            let options = ParsedOptions { grace_s, ..ParsedOptions::default() };
+            assert_eq!(plan_deletion(row, &options, &pod(30, 30), &time(10)), expected, "{grace_s:?}");
+        }
+    }
 }
