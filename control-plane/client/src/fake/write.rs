@@ -276,6 +276,10 @@ fn updated_main(old: &Value, mut new: Value) -> Value {
 fn updated_part(old: &Value, new: &Value, part: &str) -> Value {
     let mut merged = old.clone();
     merged[part] = new.get(part).cloned().unwrap_or_else(|| json!({}));
+    // The Deployment controller records the revision through the status subresource.
+    if let Some(annotations) = new.pointer("/metadata/annotations").filter(|_| old["kind"] == "Deployment") {
+        merged["metadata"]["annotations"] = annotations.clone();
+    }
     merged
 }
 

@@ -108,12 +108,13 @@ impl Controller {
         self.recorder.normal(deployment, "ScalingReplicaSet", message);
     }
 
+    /// Writes through the status subresource, so that the annotation does not increment the generation.
     async fn set_revision(&self, deployment: &Deployment, revision: i64) -> Result<(), Error> {
         let patch = json!({"metadata": {
             "uid": refs::uid(deployment),
             "annotations": {revision::REVISION: revision.to_string()},
         }});
-        self.client.send_merge(deployment, "", &patch).await
+        self.client.send_merge(deployment, "status", &patch).await
     }
 }
 

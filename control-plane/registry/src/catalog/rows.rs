@@ -3,8 +3,8 @@
 use api::KubernetesVersion;
 
 use super::WriteRule::{
-    self, AnyFinalizer, AnyLaterPrefix, ConditionalUpdate, CreateOnUpdate, Generation, Heartbeats,
-    ParsedWhole, Registration, ReturnsDeleted, StatusKeepsLabels, StatusKeepsOwners, StatusOnly,
+    self, AnnotationGeneration, AnyFinalizer, AnyLaterPrefix, ConditionalUpdate, CreateOnUpdate, Generation,
+    Heartbeats, ParsedWhole, Registration, ReturnsDeleted, StatusKeepsLabels, StatusKeepsOwners, StatusOnly,
 };
 
 /// The discovery information, routing and write rules of a built-in resource.
@@ -219,6 +219,7 @@ pub(super) static ROWS: &[Row] = &[
         .rules(&[Generation, AnyLaterPrefix]),
     namespaced("apps", "v1", "Deployment", "deployments").short(&["deploy"]).all().subs(SCALED).rules(&[
         Generation,
+        AnnotationGeneration,
         AnyLaterPrefix,
         StatusKeepsLabels,
     ]),

@@ -8,6 +8,8 @@ use super::Resource;
 pub(crate) enum WriteRule {
     /// `metadata.generation` counts changes of the spec.
     Generation,
+    /// The generation also counts changes of the annotations, because the controller acts on them.
+    AnnotationGeneration,
     /// A PUT must specify the resource version.
     ConditionalUpdate,
     /// A PUT creates a missing object.

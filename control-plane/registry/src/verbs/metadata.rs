@@ -13,7 +13,7 @@ use crate::{
     Resource,
     catalog::WriteRule,
     clock,
-    strategy::rules::IMMUTABLE,
+    strategy::rules::{IMMUTABLE, same},
     tree::{copy, object_at, set, take},
 };
 
@@ -170,6 +170,10 @@ pub(super) fn count_generation(row: &Resource, old: &Value, new: &mut Value) {
 }
 
 fn is_desired_state_changed(row: &Resource, old: &Value, new: &Value) -> bool {
+    const ANNOTATIONS: &str = "/metadata/annotations";
+    if row.has(WriteRule::AnnotationGeneration) && !same(old.at(ANNOTATIONS), new.at(ANNOTATIONS)) {
+        return true;
+    }
     let (Some(old), Some(new)) = (old.as_object(), new.as_object()) else { return false };
     // Without a status subresource, the status counts as desired state.
     let desired = |key: &&String| match key.as_str() {
