@@ -1,5 +1,6 @@
 //! Pod template comparison and hashing.
 
+use api::quantity;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::Value;
 
@@ -17,15 +18,19 @@ pub(crate) fn template_hash(template: &PodTemplateSpec, collisions: Option<i32>)
     hash.to_string().bytes().map(|digit| char::from(LETTERS[usize::from(digit) % LETTERS.len()])).collect()
 }
 
-/// Returns whether two templates have the same [`comparable`] form. Normalizing a spec is expensive and
-/// rarely needed, because specs are usually identical or differ in a container image.
+/// Returns whether two templates have the same [`comparable`] form, in any notation of their quantities.
+/// Normalizing a spec is expensive and rarely needed, because specs are usually identical or differ in a
+/// container image.
 pub(crate) fn is_same(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
     let metadata = |template: &PodTemplateSpec| {
         comparable(&PodTemplateSpec { metadata: template.metadata.clone(), spec: None })
     };
-    images(a).eq(images(b))
-        && metadata(a) == metadata(b)
-        && (a.spec == b.spec || comparable(a) == comparable(b))
+    let by_value = |template: &PodTemplateSpec| {
+        let mut tree = comparable(template);
+        unify_quantities(&mut tree);
+        tree
+    };
+    images(a).eq(images(b)) && metadata(a) == metadata(b) && (a.spec == b.spec || by_value(a) == by_value(b))
 }
 
 fn images(template: &PodTemplateSpec) -> impl Iterator<Item = Option<&str>> {
@@ -40,6 +45,26 @@ fn comparable(template: &PodTemplateSpec) -> Value {
     }
     prune(&mut tree);
     tree
+}
+
+/// Replaces every quantity with its value. The hash does not use this form, because it must stay stable.
+fn unify_quantities(tree: &mut Value) {
+    let unify = |value: &mut Value| {
+        if let Some(amount) = quantity::from_json(value) {
+            *value = [amount.units(), amount.millis()].as_slice().into();
+        }
+    };
+    tree.as_array_mut().into_iter().flatten().for_each(unify_quantities);
+    for (name, value) in tree.as_object_mut().into_iter().flatten() {
+        let fields = value.as_object_mut().into_iter().flatten();
+        match name.as_str() {
+            "limits" | "overhead" | "requests" => fields.for_each(|(_, amount)| unify(amount)),
+            "emptyDir" | "resourceFieldRef" => fields
+                .filter(|(name, _)| matches!(name.as_str(), "sizeLimit" | "divisor"))
+                .for_each(|(_, amount)| unify(amount)),
+            _ => unify_quantities(value),
+        }
+    }
 }
 
 fn prune(tree: &mut Value) {
@@ -78,6 +103,17 @@ mod tests {
         });
         assert!(is_same(&unset, &zero));
         assert!(!is_same(&unset, &one));
+    }
+
+    #[test]
+    fn quantities_are_compared_by_value() {
+        let [binary, decimal, other] = ["1Gi", "1073741824", "1G"].map(|size| {
+            let spec = json!({"containers": [{"name": "c", "resources": {"limits": {"memory": size}}}],
+                "volumes": [{"name": "v", "emptyDir": {"sizeLimit": size}}]});
+            serde_json::from_value::<PodTemplateSpec>(json!({"spec": spec})).unwrap()
+        });
+        assert!(is_same(&binary, &decimal));
+        assert!(!is_same(&binary, &other));
     }
 
     #[test]

@@ -115,8 +115,19 @@ impl Write<'_> {
         }
     }
 
+    /// Prepares and validates an update.
+    pub(super) async fn check_update(&self, old: &Value, mutated: &mut Mutated) -> Result<(), Status> {
+        let schema = self.builtin_schema().filter(|_| self.facet != Facet::Status);
+        let equal =
+            schema.and_then(|of| zero_values::in_new_notation(of.table(), of.ty, old, mutated.object()));
+        let old = equal.as_ref().unwrap_or(old);
+        self.prepare(old, mutated.object_mut());
+        self.guard(Some(old), mutated.object()).await?;
+        self.validate(Some(old), mutated)
+    }
+
     /// Restores the fields that this write may not change, and sets derived fields.
-    pub(super) fn prepare(&self, old: &Value, new: &mut Value) {
+    fn prepare(&self, old: &Value, new: &mut Value) {
         match self.facet {
             Facet::Main | Facet::Scale | Facet::EphemeralContainers | Facet::Resize => {
                 if let Some(schema) = self.builtin_schema() {

@@ -138,9 +138,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         }
         metadata::copy_immutable(&old, &mut new);
         let mut mutated = write.mutate(Operation::Update, Some(&old), new).await?;
-        write.prepare(&old, mutated.object_mut());
-        write.guard(Some(&old), mutated.object()).await?;
-        write.validate(Some(&old), &mut mutated)?;
+        write.check_update(&old, &mut mutated).await?;
         let is_finished = is_finished(row, mutated.object());
         if is_unchanged(&old, mutated.object_mut(), applied)
             && !is_finished

@@ -1,8 +1,11 @@
 //! The fields for which Go writes a zero value when they are unset: non-pointer structs and quantities, and
 //! scalars without `omitempty`. kube-apiserver and its clients do not distinguish an absent field of this
-//! kind from its zero value.
+//! kind from its zero value, nor one notation of a quantity from another.
 
-use api::schema::{Field, Shape, Table, TypeId};
+use api::{
+    quantity::from_json,
+    schema::{Field, Shape, Table, TypeId},
+};
 use serde_json::{Map, Value};
 
 /// Sets an absent status to its zero value, or adds the counts and flags that it lacks. Generated clients,
@@ -58,6 +61,39 @@ pub(super) fn align(table: &Table, ty: TypeId, old: &Value, new: &mut Value) {
         }
         _ => {}
     }
+}
+
+/// Returns `old` with the notation that `new` uses for equal quantities, such as `1Gi` and `1073741824`, or
+/// `None` if there is no such difference. An update stores the new notation, but does not count it as a change.
+pub(super) fn in_new_notation(table: &Table, ty: TypeId, old: &Value, new: &Value) -> Option<Value> {
+    if old == new {
+        return None;
+    }
+    let mut result: Option<Value> = None;
+    match (&table.get(ty).shape, old, new) {
+        (Shape::Quantity, ..) => return (from_json(old)? == from_json(new)?).then(|| new.clone()),
+        (Shape::List { item, .. }, Value::Array(before), Value::Array(after)) => {
+            for (at, (before, after)) in before.iter().zip(after).enumerate() {
+                if let Some(value) = in_new_notation(table, *item, before, after) {
+                    result.get_or_insert_with(|| old.clone())[at] = value;
+                }
+            }
+        }
+        (shape, Value::Object(before), Value::Object(after)) => {
+            for (key, before) in before {
+                let of = if let Shape::Map { value, .. } = shape {
+                    Some(*value)
+                } else {
+                    table.field(ty, key).map(|field| field.ty)
+                };
+                if let Some(value) = of.and_then(|of| in_new_notation(table, of, before, after.get(key)?)) {
+                    result.get_or_insert_with(|| old.clone())[key] = value;
+                }
+            }
+        }
+        _ => {}
+    }
+    result
 }
 
 /// The value that Go writes for an unset field, unless it omits the field or writes `null`.
