@@ -244,9 +244,11 @@ impl Authorized<'_> {
         self.audit.record_request(&body);
         check_delete_options(&body)?;
         let options = WriteOptions { audit: self.audit.annotations(), ..options };
+        let deletion_warning = self.row().deletion_warning(&body);
         let _reading = self.enter_list(&scope, selection).await?;
-        let (listed, warnings) =
+        let (listed, mut warnings) =
             self.registry.delete_collection(&requester.caller, &scope, selection, body, &options).await?;
+        warnings.extend(deletion_warning.filter(|warning| !warnings.contains(warning)));
         self.record_list(&listed);
         let bytes = listed.items.iter().map(|item| item.json.len()).sum();
         let memory = self.executor.inflight.hold_list(requester, bytes).ok();

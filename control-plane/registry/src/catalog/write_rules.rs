@@ -1,6 +1,8 @@
 //! The ways in which the generic write verbs differ between resources, as in the strategies of
 //! k8s.io/kubernetes `pkg/registry`. Each row of the resource table lists its rules.
 
+use serde_json::Value;
+
 use super::Resource;
 
 /// A behavior of the write verbs that only some resources have.
@@ -49,6 +51,13 @@ impl Resource {
     /// Whether the rule applies to this resource.
     pub(crate) fn has(&self, rule: WriteRule) -> bool {
         self.rules.contains(&rule)
+    }
+
+    /// Returns the warning for deleting objects with these `DeleteOptions`.
+    #[doc(hidden)]
+    pub fn deletion_warning(&self, options: &Value) -> Option<String> {
+        let is_default = options["propagationPolicy"].is_null() && options["orphanDependents"].is_null();
+        self.strategy.propagation_warning().filter(|_| is_default).map(str::to_owned)
     }
 
     /// Whether a PUT may create a missing object.

@@ -36,7 +36,7 @@ impl Strategy for CronJob {
     }
 
     fn warnings(&self, old: Option<&Value>, new: &Value) -> Vec<String> {
-        let mut messages = workload::warnings_of_template(old, new, "spec.jobTemplate.spec.template.");
+        let mut messages = workload::warnings_of_job(old, new, "spec.jobTemplate.spec");
         messages.extend(workload::warning_of_name(old, new));
         messages
     }

@@ -245,6 +245,11 @@ pub trait Strategy: Send + Sync {
     fn orphans_by_default(&self) -> bool {
         false
     }
+
+    /// Returns the warning for a deletion that specifies no propagation policy.
+    fn propagation_warning(&self) -> Option<&'static str> {
+        None
+    }
 }
 
 /// Validates an update. Applying a default that did not exist when the object was stored does not count as a

@@ -1,6 +1,6 @@
 //! Workloads with a pod template. They share one strategy, parameterized by kind.
 
-use api::{pointer::Pointer as _, selector::LabelSelector, status::Cause};
+use api::{meta::generation, pointer::Pointer as _, selector::LabelSelector, status::Cause};
 use serde_json::{Value, json};
 
 use super::{
@@ -43,6 +43,10 @@ impl Strategy for Workload {
 
     fn orphans_by_default(&self) -> bool {
         matches!(self.kind, Kind::ReplicationController | Kind::Job)
+    }
+
+    fn propagation_warning(&self) -> Option<&'static str> {
+        (self.kind == Kind::Job).then_some("child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning")
     }
 
     fn defaults(&self, object: &mut Value) {
@@ -109,7 +113,15 @@ impl Strategy for Workload {
     }
 
     fn warnings(&self, old: Option<&Value>, new: &Value) -> Vec<String> {
-        let mut messages = warnings_of_template(old, new, "spec.template.");
+        if self.kind == Kind::DaemonSet
+            && old.is_some_and(|old| template_generation(old) == template_generation(new))
+        {
+            return Vec::new();
+        }
+        let mut messages = match self.kind {
+            Kind::Job => warnings_of_job(old, new, "spec"),
+            _ => warnings_of_template(old, new, "spec.template."),
+        };
         match self.kind {
             Kind::StatefulSet => {
                 for (at, claim) in items(new.at("/spec/volumeClaimTemplates")).enumerate() {
@@ -492,14 +504,29 @@ fn stateful_set_change(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Returns warnings for the template at path `at`, but only if the spec changed, so that controllers'
-/// annotation updates do not trigger them.
-pub(super) fn warnings_of_template(old: Option<&Value>, new: &Value, at: &str) -> Vec<String> {
-    if old.is_some_and(|old| old.get("spec") == new.get("spec")) {
+/// Returns warnings for the template at path `at`, but only if the generation changed, so that controllers'
+/// metadata updates do not trigger them.
+fn warnings_of_template(old: Option<&Value>, new: &Value, at: &str) -> Vec<String> {
+    if old.is_some_and(|old| generation(old) == generation(new)) {
         return Vec::new();
     }
     let pointer = format!("/{}", at.trim_end_matches('.').replace('.', "/"));
     new.at(&pointer).map(|template| warnings::of_pod(at, template)).unwrap_or_default()
+}
+
+/// Returns warnings for the Job spec at `path`, if the generation changed.
+pub(super) fn warnings_of_job(old: Option<&Value>, new: &Value, path: &str) -> Vec<String> {
+    let mut messages = warnings_of_template(old, new, &format!("{path}.template."));
+    let spec = path.split('.').fold(new, |at, key| &at[key]);
+    let is_large =
+        spec["completions"].as_i64() > Some(100_000) && spec["parallelism"].as_i64() > Some(10_000);
+    if is_large
+        && spec["completionMode"] == "Indexed"
+        && old.is_none_or(|old| generation(old) != generation(new))
+    {
+        messages.push(format!("{path}: with over 10^5 completions and a parallelism over 10^4, completedIndexes may not be trackable if many indexes fail"));
+    }
+    messages
 }
 
 /// Warns if a new workload's name is not a DNS label, because it becomes part of pod names.

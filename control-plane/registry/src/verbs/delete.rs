@@ -163,7 +163,9 @@ pub(crate) async fn delete(call: Call<'_>, delete_options: Value) -> Result<Dele
     if delete_options[unsafe_delete::OPTION] == true {
         return Box::pin(unsafe_delete::delete(call, &row, &delete_options)).await;
     }
-    delete_object(call, &row, &parsed_options).await
+    let mut deletion = delete_object(call, &row, &parsed_options).await?;
+    deletion.warnings.extend(row.deletion_warning(&delete_options));
+    Ok(deletion)
 }
 
 /// Deletes one object.

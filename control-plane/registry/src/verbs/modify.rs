@@ -153,7 +153,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         }
         write.track(Some(&old), mutated.object_mut(), apart.as_mut())?;
         mutated.unparsed = apart.unwrap_or_default();
-        if facet == Facet::Main {
+        if matches!(facet, Facet::Main | Facet::Scale) {
             warnings.extend(row.strategy.warnings(Some(&old), mutated.object()));
         }
         let outcome = if is_finished {

@@ -385,3 +385,15 @@ async fn pods_are_selected_by_legacy_fields_and_their_node_cannot_change_the_qos
     world.patch_as(&as_node("n1"), &at("pods", "p").subresource("status"), patch).await.unwrap();
     assert_eq!(world.get("pods", "p").await.unwrap()["status"]["qosClass"], "BestEffort");
 }
+
+#[tokio::test]
+async fn deleting_a_job_without_a_propagation_policy_warns() {
+    let world = world().await;
+    let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
+    world.create("jobs", json!({"metadata": {"name": "j"}, "spec": {"template": template}})).await.unwrap();
+    for (options, count) in [(Value::Null, 1), (json!({"propagationPolicy": "Orphan"}), 0)] {
+        let deletion =
+            world.registry.delete(&world.caller, &at("jobs", "j"), options, &World::strict()).await;
+        assert_eq!(deletion.unwrap().warnings.len(), count);
+    }
+}
