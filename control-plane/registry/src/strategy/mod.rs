@@ -169,6 +169,11 @@ pub trait Strategy: Send + Sync {
     /// Applies computed defaults, after the schema's static ones.
     fn defaults(&self, _object: &mut Value) {}
 
+    /// Returns the labels for an object that has none. They are set before admission, which may select by them.
+    fn default_labels<'a>(&self, _object: &'a Value) -> Option<&'a Value> {
+        None
+    }
+
     /// Applies the defaults of the status. A status update runs only these, because it ignores the spec.
     fn status_defaults(&self, _object: &mut Value) {}
 

@@ -69,36 +69,23 @@ impl Strategy for Workload {
         }
     }
 
+    fn default_labels<'a>(&self, object: &'a Value) -> Option<&'a Value> {
+        object.at("/spec/template/metadata/labels").filter(|_| self.kind == Kind::Job)
+    }
+
     fn prepare_create(&self, _: Context<'_>, object: &mut Value) {
         match self.kind {
-            Kind::Job => {
-                let is_labelled = has_labels(object);
-                job::generate_selector(object);
-                if !is_labelled {
-                    copy_labels(object);
-                }
-            }
+            Kind::Job => job::generate_selector(object),
             Kind::DaemonSet => set_template_generation(object, template_generation(object).max(1)),
             Kind::ReplicationController | Kind::ReplicaSet | Kind::Deployment | Kind::StatefulSet => {}
         }
     }
 
     fn prepare_update(&self, _: Context<'_>, old: &Value, new: &mut Value) {
-        match self.kind {
-            Kind::Job => {
-                if !has_labels(new) {
-                    copy_labels(new);
-                }
-            }
-            Kind::DaemonSet => {
-                // The server maintains the template generation and ignores the client's value.
-                let is_changed = old.at("/spec/template") != new.at("/spec/template");
-                set_template_generation(
-                    new,
-                    template_generation(old).max(1).saturating_add(is_changed.into()),
-                );
-            }
-            Kind::ReplicationController | Kind::ReplicaSet | Kind::Deployment | Kind::StatefulSet => {}
+        if self.kind == Kind::DaemonSet {
+            // The server maintains the template generation and ignores the client's value.
+            let is_changed = old.at("/spec/template") != new.at("/spec/template");
+            set_template_generation(new, template_generation(old).max(1).saturating_add(is_changed.into()));
         }
     }
 
@@ -268,17 +255,6 @@ fn template_generation(object: &Value) -> i64 {
 
 fn set_template_generation(object: &mut Value, count: i64) {
     set(object, &["metadata", "annotations", TEMPLATE_GENERATION], count.to_string());
-}
-
-fn has_labels(object: &Value) -> bool {
-    rules::entries(object.at("/metadata/labels")).next().is_some()
-}
-
-/// Copies the pod template's labels to the object.
-fn copy_labels(object: &mut Value) {
-    if let Some(labels) = object.at("/spec/template/metadata/labels").cloned() {
-        set(object, &["metadata", "labels"], labels);
-    }
 }
 
 fn deployment_defaults(object: &mut Value) {
@@ -557,19 +533,6 @@ mod tests {
             let mut changed = json!({"spec": {"template": {"a": 2}}});
             Workload { kind: Kind::DaemonSet }.prepare_update(context, &first, &mut changed);
             assert_eq!(count(&changed), "2");
-        });
-    }
-
-    #[test]
-    fn a_job_without_labels_has_those_of_its_template() {
-        with_context(|context| {
-            let mut job = json!({"metadata": {"name": "j", "uid": "u"}, "spec": {"template": {"metadata": {"labels": {"a": "b"}}}}});
-            Workload { kind: Kind::Job }.prepare_create(context, &mut job);
-            assert_eq!(job["metadata"]["labels"], job["spec"]["template"]["metadata"]["labels"]);
-            assert_eq!(job["metadata"]["labels"]["job-name"], "j");
-            let mut own = json!({"metadata": {"name": "j", "labels": {"c": "d"}}, "spec": {"template": {}}});
-            Workload { kind: Kind::Job }.prepare_create(context, &mut own);
-            assert_eq!(own["metadata"]["labels"], json!({"c": "d"}));
         });
     }
 }

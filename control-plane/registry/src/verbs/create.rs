@@ -65,6 +65,7 @@ pub(super) async fn create_object(
     if row.has_status() && !row.strategy.creates_with_status() {
         take(&mut object, &["status"]);
     }
+    let has_default_labels = metadata::default_labels(row, &mut object);
     let prefix = match meta::name(&object) {
         "" => object.at("/metadata/generateName").and_then(Value::as_str).map(str::to_owned),
         _ => None,
@@ -101,7 +102,13 @@ pub(super) async fn create_object(
         metadata::begin(row, &now, mutated.object_mut());
         let target = Target { name: meta::name(mutated.object()).to_owned(), ..target.clone() };
         let write = Write { target: &target, ..write };
-        write.prepare_create(mutated.object_mut());
+        let draft = mutated.object_mut();
+        // Unless admission changed them, default labels also include those that the strategy generates.
+        if has_default_labels && row.strategy.default_labels(draft) == draft.at("/metadata/labels") {
+            take(draft, &["metadata", "labels"]);
+        }
+        write.prepare_create(draft);
+        metadata::default_labels(row, draft);
         write.guard(None, mutated.object()).await?;
         write.validate(None, &mut mutated)?;
         if has_version {

@@ -67,6 +67,14 @@ pub(super) fn keep_identity(before: &Value, after: &mut Value) {
     }
 }
 
+/// Gives an object without labels its kind's default labels. Returns whether it did.
+pub(super) fn default_labels(row: &Resource, object: &mut Value) -> bool {
+    let labels = row.strategy.default_labels(object).filter(|_| same(object.at("/metadata/labels"), None));
+    let Some(labels) = labels.cloned() else { return false };
+    set(object, &["metadata", "labels"], labels);
+    true
+}
+
 /// Removes duplicate owner references. Returns a warning if there were any, which blames mutating admission
 /// if `is_mutated`.
 pub(super) fn drop_repeated_owners(object: &mut Value, is_mutated: bool) -> Option<String> {

@@ -137,6 +137,9 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             metadata::forbid_deletion(row, &old, &new)?;
         }
         metadata::copy_immutable(&old, &mut new);
+        if facet == Facet::Main {
+            metadata::default_labels(row, &mut new);
+        }
         let mut mutated = write.mutate(Operation::Update, Some(&old), new).await?;
         write.check_update(&old, &mut mutated).await?;
         let is_finished = is_finished(row, mutated.object());

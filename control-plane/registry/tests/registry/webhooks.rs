@@ -249,6 +249,16 @@ async fn an_eviction_spends_the_budget_as_the_server() {
 }
 
 #[tokio::test]
+async fn a_mutating_webhook_sees_the_default_labels_of_a_job() {
+    let (world, fake) = with(|_, _| Ok(json!({"allowed": true}))).await;
+    configure(&world, "mutating", "a", json!([webhook("m", &["jobs"], json!({}))])).await;
+    let spec = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": spec});
+    world.create("jobs", json!({"metadata": {"name": "j"}, "spec": {"template": template}})).await.unwrap();
+    assert_eq!(fake.requests().remove(0)["object"]["metadata"]["labels"], json!({"a": "b"}));
+}
+
+#[tokio::test]
 async fn webhooks_receive_bindings_evictions_and_connections() {
     let (world, fake) = with(|_, request| match request["subResource"].as_str() {
         Some("attach") => Ok(json!({"allowed": false, "status": {"message": "not here"}})),
