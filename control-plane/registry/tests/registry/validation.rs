@@ -99,6 +99,7 @@ async fn a_job_that_shrank_may_discard_completed_indexes() {
         ("status", fewer.clone(), false),
         ("", json!({"spec": {"completions": 2, "parallelism": 2}}), true),
         ("", json!({"spec": {"parallelism": 1}}), true),
+        ("status", json!({"status": {"active": -1}}), false),
         ("status", fewer, true),
     ] {
         let result = world.merge(&at("jobs", "j").subresource(subresource), patch.clone()).await;

@@ -85,7 +85,9 @@ fn times(old: &Value, new: &Value, is_finished: bool, causes: &mut Vec<Cause>) {
             causes.push(Cause::invalid("status.completionTime", &new["status"]["completionTime"], why));
         }
     }
-    let is_resuming = is_true(old, "Suspended") && !is_true(new, "Suspended");
+    let is_resuming = is_true(old, "Suspended")
+        && items(new["status"].get("conditions"))
+            .any(|condition| condition["type"] == "Suspended" && condition["status"] == "False");
     if old_start.is_some() && start != old_start && !is_suspended && !is_resuming {
         let why = "field is immutable for unsuspended job once set";
         causes.push(Cause::invalid("status.startTime", &new["status"]["startTime"], why));
@@ -119,8 +121,11 @@ fn progress(old: &Value, new: &Value, is_finished: bool, causes: &mut Vec<Cause>
     if spec["backoffLimitPerIndex"].is_null() && status["failedIndexes"].is_string() {
         invalid("failedIndexes", "cannot set non-null failedIndexes when backoffLimitPerIndex is null");
     }
-    // Scaling an elastic Job down discards completed indexes.
-    let is_elastic = is_indexed && spec["completions"] == spec["parallelism"];
+    // Scaling an elastic Job down discards completed indexes, even if its parallelism has changed again since.
+    let completed = text(old, "/status/completedIndexes");
+    let has_shrunk =
+        || spec["completions"].as_i64().is_some_and(|count| count_indexes(completed, count).is_err());
+    let is_elastic = is_indexed && (spec["completions"] == spec["parallelism"] || has_shrunk());
     for (field, may_decrease) in [("failed", false), ("succeeded", is_elastic)] {
         if !may_decrease && count(status, field) < count(&old["status"], field) {
             invalid(field, &format!("cannot decrease the {field} counter"));

@@ -35,10 +35,6 @@ pub(crate) fn validate(kind: &str, old: &Value, new: &Value) -> Vec<Cause> {
         return causes;
     }
     let known = check(kind, old, old);
-    // A Job's next status derives from the stored one, so an invalid one may have no valid successor.
-    if kind == "Job" && !known.is_empty() {
-        return Vec::new();
-    }
     // Controllers write back list entries that they do not own, sometimes at another index.
     let key = |cause: &Cause| (cause.field.replace(char::is_numeric, ""), cause.message.clone());
     let known: BTreeSet<_> = known.iter().map(key).collect();
