@@ -317,3 +317,25 @@ async fn a_load_balancer_without_allocation_releases_an_omitted_node_port() {
     assert!(released["spec"]["ports"][0]["nodePort"].is_null());
     create_service(&world, "b", spec).await.unwrap();
 }
+
+#[tokio::test]
+async fn replacing_a_service_with_its_manifest_writes_nothing() {
+    let world = dual_stack_world().await;
+    for (name, spec) in [
+        ("a", json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": ports()})),
+        ("b", json!({"clusterIP": "None"})),
+    ] {
+        let created = create_service(&world, name, spec.clone()).await.unwrap();
+        assert_eq!(world.update("services", service(name, spec)).await.unwrap(), created);
+    }
+}
+
+#[tokio::test]
+async fn a_headless_service_that_omits_its_families_gets_the_default_ones() {
+    let world = dual_stack_world().await;
+    let mut spec = json!({"clusterIP": "None", "selector": {"a": "b"}, "ipFamilies": ["IPv6"]});
+    create_service(&world, "a", spec.clone()).await.unwrap();
+    spec["ipFamilies"] = Value::Null;
+    let replaced = world.update("services", service("a", spec)).await.unwrap();
+    assert_eq!(replaced["spec"]["ipFamilies"], json!(["IPv4"]));
+}

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{
     NONE, allocates_node_ports,
     dual_stack::{self, PREFER_DUAL_STACK, REQUIRE_DUAL_STACK, SINGLE_STACK},
-    is_external, node_port,
+    has_health_check, is_external, node_port,
 };
 use crate::{
     Options, clock,
@@ -95,7 +95,7 @@ fn family(cidr: &IpNet) -> &'static str {
 }
 
 /// Defaults `ipFamilies` and `ipFamilyPolicy` from the Service's fields and the cluster's IP families.
-fn families(options: &Options, object: &mut Value) -> Result<(), Status> {
+pub(super) fn families(options: &Options, object: &mut Value) -> Result<(), Status> {
     let available: Vec<_> = options.service_cidrs.iter().map(family).collect();
     let mut wanted: Vec<String> =
         items(object.pointer("/spec/ipFamilies")).filter_map(Value::as_str).map(str::to_owned).collect();
@@ -277,8 +277,7 @@ fn health_check_port(
     let given = |service: &Value| {
         service.pointer("/spec/healthCheckNodePort")?.as_u64().filter(|number| *number != 0)
     };
-    if text(object, "/spec/type") != "LoadBalancer" || text(object, "/spec/externalTrafficPolicy") != "Local"
-    {
+    if !has_health_check(object) {
         return Ok(());
     }
     let (low, high) = (u64::from(options.node_port_min), u64::from(options.node_port_max));

@@ -4,7 +4,7 @@ mod allocate;
 mod dual_stack;
 mod warnings;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use allocate::ServiceClaims;
 use api::status::Cause;
@@ -16,7 +16,7 @@ use super::{
     endpoints, pod_rules,
     rules::{dns_label, dns_subdomain, items, labels, network, one_of, port, qualified_name, text},
 };
-use crate::tree::{items_mut, set, set_default, take};
+use crate::tree::{copy, items_mut, set, set_default, take};
 
 /// The Service strategy.
 pub(super) struct Service;
@@ -78,18 +78,26 @@ impl Strategy for Service {
         mirror_addresses(object);
     }
 
-    fn prepare_update(&self, _: Context<'_>, old: &Value, new: &mut Value) {
+    fn prepare_update(&self, context: Context<'_>, old: &Value, new: &mut Value) {
         drop_type_specific_fields(old, new);
         if text(new, "/spec/type") == "ExternalName" {
             // Copy a remaining `clusterIP` into `clusterIPs`, because that is the field under which
             // validation reports it.
-            if new.pointer("/spec/clusterIP").is_some() {
-                mirror_addresses(new);
-            }
+            mirror_addresses(new);
             return;
         }
         if text(old, "/spec/type") != "ExternalName" {
+            let omits_families = new.pointer("/spec/ipFamilies").is_none();
             dual_stack::prepare_update(old, new);
+            // No address determines the families of a headless Service, so they return to their defaults. If the
+            // cluster lacks a family, the allocation reports it.
+            if omits_families && text(new, "/spec/clusterIP") == NONE {
+                take(new, &["spec", "ipFamilies"]);
+                _ = allocate::families(context.options, new);
+            }
+        }
+        if has_health_check(new) && new.pointer("/spec/healthCheckNodePort").is_none() {
+            copy(old, new, &["spec", "healthCheckNodePort"]);
         }
         keep_node_ports(old, new);
         mirror_addresses(new);
@@ -105,6 +113,19 @@ impl Strategy for Service {
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         validate(object, causes);
+    }
+
+    /// In a new Service, protocols may share a node port only if they also share the port.
+    fn validate_create(&self, object: &Value, causes: &mut Vec<Cause>) {
+        let mut first = BTreeMap::new();
+        for (at, exposed) in items(object.pointer("/spec/ports")).enumerate() {
+            let Some(number) = node_port(exposed) else { continue };
+            let other = *first.entry(number).or_insert(exposed);
+            if other["port"] != exposed["port"] && other["protocol"] != exposed["protocol"] {
+                let path = format!("spec.ports[{at}].nodePort");
+                causes.push(Cause::invalid(path, &number.into(), "provided port is already allocated"));
+            }
+        }
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
@@ -136,6 +157,11 @@ fn is_external(object: &Value) -> bool {
     matches!(text(object, "/spec/type"), "NodePort" | "LoadBalancer")
 }
 
+/// Whether the Service needs a `healthCheckNodePort`.
+fn has_health_check(object: &Value) -> bool {
+    text(object, "/spec/type") == "LoadBalancer" && text(object, "/spec/externalTrafficPolicy") == "Local"
+}
+
 /// Whether every port of the Service gets a node port, even if it requests none.
 fn allocates_node_ports(object: &Value) -> bool {
     is_external(object) && object["spec"]["allocateLoadBalancerNodePorts"] != false
@@ -147,14 +173,11 @@ fn is_reachable(object: &Value) -> bool {
     is_external(object) || text(object, "/spec/type") == "ClusterIP" && has_own()
 }
 
-/// Derives `clusterIP` from `clusterIPs` or vice versa, if only one is set.
+/// Derives `clusterIPs` from `clusterIP`. A client that sets the list must set both.
 fn mirror_addresses(object: &mut Value) {
-    let first = object.pointer("/spec/clusterIPs/0").cloned();
     let single = object.pointer("/spec/clusterIP").filter(|ip| ip.as_str() != Some("")).cloned();
-    match (single, first) {
-        (Some(single), None) => set(object, &["spec", "clusterIPs"], json!([single])),
-        (None, Some(first)) => set(object, &["spec", "clusterIP"], first),
-        (Some(_), Some(_)) | (None, None) => {}
+    if let Some(single) = single.filter(|_| object.pointer("/spec/clusterIPs/0").is_none()) {
+        set(object, &["spec", "clusterIPs"], json!([single]));
     }
 }
 
@@ -411,10 +434,8 @@ fn policies(object: &Value, causes: &mut Vec<Cause>) {
         }
         policy => one_of("spec.externalTrafficPolicy", policy, &["Cluster", "Local"], causes),
     }
-    let is_checked = text(object, "/spec/type") == "LoadBalancer"
-        && text(object, "/spec/externalTrafficPolicy") == "Local";
     if let Some(number) = at("healthCheckNodePort").filter(|number| number.as_i64() != Some(0)) {
-        if is_checked {
+        if has_health_check(object) {
             port("spec.healthCheckNodePort", Some(number), causes);
         } else {
             let why = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
