@@ -5,16 +5,13 @@
 use api::{Status, meta};
 use serde_json::Value;
 
-/// The annotation that names a pod's default container.
-const DEFAULT: &str = "kubectl.kubernetes.io/default-container";
-
 fn names<'a>(pod: &'a Value, list: &str) -> Vec<&'a str> {
     let containers = pod.pointer("/spec").and_then(|spec| spec.get(list)).and_then(Value::as_array);
     containers.into_iter().flatten().filter_map(|c| c.get("name")?.as_str()).collect()
 }
 
-/// Validates the requested container name. If it is empty, returns the only container or the annotated
-/// default.
+/// Validates the requested container name. If it is empty, returns the only container. The annotation
+/// that names a default container is for kubectl, so that admission sees the choice.
 pub fn choose(pod: &Value, requested: &str) -> Result<String, Status> {
     let (name, main) = (meta::name(pod), names(pod, "containers"));
     let (init, ephemeral) = (names(pod, "initContainers"), names(pod, "ephemeralContainers"));
@@ -26,9 +23,6 @@ pub fn choose(pod: &Value, requested: &str) -> Result<String, Status> {
     }
     if let [only] = main.as_slice() {
         return Ok((*only).to_owned());
-    }
-    if let Some(default) = meta::annotation(pod, DEFAULT).filter(|d| main.contains(d)) {
-        return Ok(default.to_owned());
     }
     if main.is_empty() {
         return Err(Status::bad_request(format!("a container name must be specified for pod {name}")));
@@ -66,7 +60,7 @@ mod tests {
         );
         assert_eq!(choose(&pod(&["a"], &[]), "x").unwrap_err().message, "container x is not valid for pod p");
         let mut annotated = pod(&["a", "b"], &[]);
-        annotated["metadata"]["annotations"] = json!({DEFAULT: "b"});
-        assert_eq!(choose(&annotated, "").unwrap(), "b");
+        annotated["metadata"]["annotations"] = json!({"kubectl.kubernetes.io/default-container": "b"});
+        assert_eq!(choose(&annotated, "").unwrap_err().code, 400);
     }
 }

@@ -83,10 +83,28 @@ impl NodeClient {
 
     /// Connects to a node agent over mutual TLS. `permit` is `None` only for the server's own short requests.
     pub async fn connect(&self, address: &Address, permit: Option<Permit>) -> Result<Sender, Status> {
-        let tls = self
-            .tls
-            .load_full()
-            .ok_or_else(|| Status::unavailable("this server has no credentials for nodes"))?;
+        self.connect_with(self.credentials()?, address, permit).await
+    }
+
+    /// Like [`Self::connect`], but accepts a certificate that has expired or has an unknown issuer.
+    pub async fn connect_insecure(&self, address: &Address, permit: Permit) -> Result<Sender, Status> {
+        let mut tls = ClientConfig::clone(&POD_TLS);
+        tls.client_auth_cert_resolver = Arc::clone(&self.credentials()?.client_auth_cert_resolver);
+        // The clone would share its sessions with the anonymous connections to pods.
+        tls.resumption = rustls::client::Resumption::disabled();
+        self.connect_with(Arc::new(tls), address, Some(permit)).await
+    }
+
+    fn credentials(&self) -> Result<Arc<ClientConfig>, Status> {
+        self.tls.load_full().ok_or_else(|| Status::unavailable("this server has no credentials for nodes"))
+    }
+
+    async fn connect_with(
+        &self,
+        tls: Arc<ClientConfig>,
+        address: &Address,
+        permit: Option<Permit>,
+    ) -> Result<Sender, Status> {
         let placement = Some(Placement { node: address.node.clone(), pod: None });
         let to = dialer::Target { host: address.ip.to_string(), port: address.port, placement };
         let failed = |why: String| unreachable(&to, &why);

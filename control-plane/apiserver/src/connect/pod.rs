@@ -1,6 +1,6 @@
 //! The pod `log`, `exec`, `attach` and `portforward` subresources.
 
-use api::{Status, meta};
+use api::{Status, meta, status::Cause};
 use http::{Method, Request};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -33,10 +33,10 @@ fn path(kind: &str, pod: &Value, container: Option<&str>) -> String {
 
 /// Serves `pods/log`, as text or as WebSocket messages.
 pub async fn log(nodes: &NodeClient, context: &Context, request: Request<RequestBody>) -> Reply {
-    let pod = get(context, "pods", &context.what.name).await?;
     let params = &context.query;
+    let query = log_query(&context.what.name, params)?;
+    let pod = get(context, "pods", &context.what.name).await?;
     let container = container::choose(&pod, params.get("container").unwrap_or_default())?;
-    let query = log_query(params)?;
     let is_websocket = websocket::is_wanted(&context.headers);
     if node_of(&pod).is_empty() {
         let nothing = futures::stream::empty::<Result<_, BoxError>>();
@@ -49,7 +49,10 @@ pub async fn log(nodes: &NodeClient, context: &Context, request: Request<Request
     let address = node::locate(&context.registry, node_of(&pod)).await?;
     let uri = format!("{}?{}", path("containerLogs", &pod, Some(&container)), query.encode());
     let permit = nodes.admit(&address.node, &context.requester.caller).await?;
-    let mut sender = nodes.connect(&address, Some(permit)).await?;
+    let mut sender = match params.flag("insecureSkipTLSVerifyBackend") {
+        true => nodes.connect_insecure(&address, permit).await?,
+        false => nodes.connect(&address, Some(permit)).await?,
+    };
     let outgoing = tunnel::request(Method::GET, &uri, &address.ip.to_string())?;
     let result = node::send(&mut sender, outgoing).await?;
     if !result.status().is_success() {
@@ -64,20 +67,26 @@ pub async fn log(nodes: &NodeClient, context: &Context, request: Request<Request
     Ok(response)
 }
 
-fn log_query(params: &Query) -> Result<Query, Status> {
+fn log_query(pod: &str, params: &Query) -> Result<Query, Status> {
     let mut query = Query::default();
     for flag in ["follow", "previous", "timestamps"] {
         if params.flag(flag) {
             query.push(flag, "true");
         }
     }
-    for number in ["tailLines", "limitBytes", "sinceSeconds"] {
+    let mut causes = Vec::new();
+    for (number, min) in [("tailLines", 0), ("limitBytes", 1), ("sinceSeconds", 1)] {
         if let Some(text) = params.get(number).filter(|t| !t.is_empty()) {
             let value: i64 = text
                 .parse()
-                .ok()
-                .filter(|n| *n >= 0)
-                .ok_or_else(|| Status::bad_request(format!("{number}: Invalid value: {text:?}")))?;
+                .map_err(|_| Status::bad_request(format!("{number}: Invalid value: {text:?}")))?;
+            if value < min {
+                causes.push(Cause::invalid(
+                    number,
+                    &value.into(),
+                    &format!("must be greater than or equal to {min}"),
+                ));
+            }
             query.push(number, value.to_string());
         }
     }
@@ -86,10 +95,10 @@ fn log_query(params: &Query) -> Result<Query, Status> {
             query.push(text, value);
         }
     }
-    if params.get("sinceTime").is_some() && params.get("sinceSeconds").is_some() {
-        return Err(Status::bad_request("at most one of `sinceTime` or `sinceSeconds` may be specified"));
+    if query.get("sinceTime").is_some() && query.get("sinceSeconds").is_some() {
+        causes.push(Cause::forbidden("", "at most one of `sinceTime` or `sinceSeconds` may be specified"));
     }
-    Ok(query)
+    if causes.is_empty() { Ok(query) } else { Err(Status::invalid("", "PodLogOptions", pod, causes)) }
 }
 
 /// Converts a node agent's error response to the corresponding `Status`.
@@ -183,7 +192,19 @@ mod tests {
         assert!(exec(json!({"command": ["sh"]})).is_err());
         assert!(exec(json!({"stdout": true})).is_err());
         let log = Query::parse("follow=true&tailLines=5&previous=false&container=c");
-        assert_eq!(log_query(&log).unwrap().encode(), "follow=true&tailLines=5");
-        assert!(log_query(&Query::parse("tailLines=-1")).is_err());
+        assert_eq!(log_query("p", &log).unwrap().encode(), "follow=true&tailLines=5");
+        for (query, code) in [
+            ("tailLines=-1", 422),
+            ("limitBytes=0", 422),
+            ("sinceSeconds=0", 422),
+            ("sinceSeconds=1&sinceTime=a", 422),
+            ("tailLines=a", 400),
+        ] {
+            assert_eq!(
+                log_query("p", &Query::parse(query)).err().map(|status| status.code),
+                Some(code),
+                "{query}"
+            );
+        }
     }
 }

@@ -42,6 +42,29 @@ async fn logs_come_from_the_agent_with_its_errors() {
     assert_eq!(admin.get("/api/v1/namespaces/default/pods/none/log").await.code, 404);
 }
 
+/// Makes `n1` report another port for its agent.
+async fn move_agent(admin: &mut Client, port: u16) {
+    let status = json!({"status": {"daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}});
+    admin.merge("/api/v1/nodes/n1/status", status.to_string()).await;
+    // A consistent list waits for the cache.
+    admin.get("/api/v1/nodes").await;
+}
+
+#[tokio::test]
+async fn logs_can_skip_the_verification_of_the_agent() {
+    let cluster = Cluster::start().await;
+    let mut admin = pod(&cluster).await;
+    let unknown = kontiki_apiserver::pki::Authority::create("unknown").unwrap();
+    let issued = unknown.issue_server("system:node:n1", &[], &[], &[[127, 0, 0, 1].into()]).unwrap();
+    let address =
+        https::serve(&issued, Some(&cluster.authority), |_, _| async { Ok(Response::default()) }).await;
+    move_agent(&mut admin, address.port()).await;
+    for (skip, code) in [(false, 500), (true, 200), (false, 500)] {
+        let path = format!("{POD}/log?container=c&insecureSkipTLSVerifyBackend={skip}");
+        assert_eq!(admin.get(&path).await.code, code);
+    }
+}
+
 #[tokio::test]
 async fn an_upgrade_becomes_an_opaque_tunnel() {
     let cluster = Cluster::start().await;
