@@ -5,8 +5,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
 use crate::{context::Context, websocket::BEARER};
 
 /// Headers that are never forwarded: credentials, and those that the outgoing request sets itself.
-const NOT_FORWARDED: [HeaderName; 4] =
-    [header::AUTHORIZATION, header::COOKIE, header::HOST, header::CONTENT_LENGTH];
+const NOT_FORWARDED: [HeaderName; 3] = [header::AUTHORIZATION, header::HOST, header::CONTENT_LENGTH];
+
+/// The start of the console's session cookie. Browsers send a cookie to every port of its host.
+const CONSOLE_COOKIE: &[u8] = b"__Host-kontiki=";
 
 /// Hop-by-hop headers (RFC 9110, section 7.6.1).
 const HOP_BY_HOP: [HeaderName; 9] = [
@@ -70,6 +72,15 @@ fn forwarded_headers(headers: &HeaderMap) -> HeaderMap {
     let kept: Vec<HeaderValue> = offered.filter_map(without_bearer).collect();
     headers.remove(header::SEC_WEBSOCKET_PROTOCOL);
     kept.into_iter().for_each(|value| _ = headers.append(header::SEC_WEBSOCKET_PROTOCOL, value));
+    // HTTP/2 may split the cookies, but HTTP/1.1 allows only one header.
+    let cookies =
+        headers.get_all(header::COOKIE).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
+    let cookies: Vec<&[u8]> =
+        cookies.map(<[u8]>::trim_ascii).filter(|cookie| !cookie.starts_with(CONSOLE_COOKIE)).collect();
+    match HeaderValue::from_bytes(&cookies.join(b"; ".as_slice())).ok().filter(|joined| !joined.is_empty()) {
+        Some(joined) => headers.insert(header::COOKIE, joined),
+        None => headers.remove(header::COOKIE),
+    };
     headers
 }
 
@@ -110,7 +121,8 @@ mod tests {
     fn credentials_and_identity_headers_are_not_forwarded() {
         let sent = headers(&[
             ("authorization", "Bearer x"),
-            ("cookie", "a=b"),
+            ("cookie", "a=b; __Host-kontiki=x"),
+            ("cookie", "c=d"),
             ("impersonate-user", "root"),
             ("x-remote-user", "root"),
             ("x_remote_group", "system:masters"),
@@ -125,6 +137,7 @@ mod tests {
             ("sec-websocket-protocol", "v5.channel.k8s.io, base64url.bearer.authorization.k8s.io.eA"),
         ]);
         let expected = headers(&[
+            ("cookie", "a=b; c=d"),
             ("x-remote", "no claim"),
             ("accept", "text/html"),
             ("sec-websocket-protocol", "v5.channel.k8s.io"),

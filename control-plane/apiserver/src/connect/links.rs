@@ -48,6 +48,41 @@ const ADDRESSES: [(&str, &[&str]); 24] = [
 /// Elements whose content is raw text, even if it looks like markup.
 const TEXT: [&str; 4] = ["script", "style", "textarea", "title"];
 
+/// Where a backend's URLs point, and where clients see them.
+pub(super) struct Mount<'a> {
+    /// The path of the proxy, without a trailing slash.
+    pub(super) prefix: &'a str,
+    /// The host and port that the client requested.
+    pub(super) client_host: &'a str,
+    /// The address and port of the backend.
+    pub(super) backend_host: &'a str,
+}
+
+impl Mount<'_> {
+    /// Returns the URL through the proxy, or `None` if `url` is relative or names another host.
+    pub(super) fn rewrite(&self, url: &[u8]) -> Option<String> {
+        let url = std::str::from_utf8(url).ok()?;
+        let (origin, path) = match url.split_once("//") {
+            Some((scheme @ ("" | "http:" | "https:"), rest)) => {
+                let (host, path) = rest.split_at(rest.find(['/', '?', '#'])?);
+                let default_port = if scheme == "https:" { ":443" } else { ":80" };
+                if host == self.client_host {
+                    url.split_at(url.len() - path.len())
+                } else if host == self.backend_host
+                    || self.backend_host.strip_suffix(default_port) == Some(host)
+                {
+                    ("", path)
+                } else {
+                    return None;
+                }
+            }
+            _ => ("", url),
+        };
+        let prefix = if path.starts_with(self.prefix) { "" } else { self.prefix };
+        path.starts_with('/').then(|| format!("{origin}{prefix}{path}"))
+    }
+}
+
 /// Whether a response is HTML with a supported content encoding.
 pub(super) fn is_page(headers: &HeaderMap) -> bool {
     let media = headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
@@ -55,8 +90,8 @@ pub(super) fn is_page(headers: &HeaderMap) -> bool {
     media.split(';').next().unwrap_or_default().trim() == "text/html" && matches!(encoding, "" | "gzip")
 }
 
-/// Adds `prefix` to the root-relative links of a page. An oversized page is passed through unchanged.
-pub(super) async fn rewritten(response: Response, prefix: &str) -> Reply {
+/// Points the links of a page through the proxy. An oversized page is passed through unchanged.
+pub(super) async fn rewritten(response: Response, mount: &Mount<'_>) -> Reply {
     let (mut parts, body) = response.into_parts();
     let mut body = body.into_data_stream();
     let mut page = BytesMut::new();
@@ -70,7 +105,7 @@ pub(super) async fn rewritten(response: Response, prefix: &str) -> Reply {
     let page = page.freeze();
     let is_compressed = parts.headers.contains_key(header::CONTENT_ENCODING);
     let plain = if is_compressed { decompress(&page) } else { Some(page.clone()) };
-    let Some(rewritten) = plain.and_then(|plain| rewrite(&plain, prefix)) else {
+    let Some(rewritten) = plain.and_then(|plain| rewrite(&plain, mount)) else {
         return Ok(Response::from_parts(parts, full(page)));
     };
     parts.headers.remove(header::CONTENT_ENCODING);
@@ -86,8 +121,8 @@ fn decompress(page: &[u8]) -> Option<Bytes> {
     (plain.len() <= limits::PAGE_BYTES_MAX).then(|| plain.into())
 }
 
-/// Adds `prefix` to every root-relative URL. Returns `None` if that makes the page too large.
-fn rewrite(page: &[u8], prefix: &str) -> Option<Vec<u8>> {
+/// Rewrites every URL of the backend. Returns `None` if that makes the page too large.
+fn rewrite(page: &[u8], mount: &Mount<'_>) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(page.len() + 256);
     let mut rest = page;
     while let Some(at) = rest.iter().position(|byte| *byte == b'<') {
@@ -96,7 +131,7 @@ fn rewrite(page: &[u8], prefix: &str) -> Option<Vec<u8>> {
         let passed = if tag.starts_with(b"<!--") {
             end_of(tag, b"-->")
         } else if tag.get(1).is_some_and(u8::is_ascii_alphabetic) {
-            let (length, name) = element(tag, prefix, &mut out)?;
+            let (length, name) = element(tag, mount, &mut out)?;
             rest = &tag[length..];
             if let Some(name) = TEXT.iter().find(|text| name.eq_ignore_ascii_case(text.as_bytes())) {
                 let text = rest.len() - after_text(rest, name).len();
@@ -129,7 +164,7 @@ fn after_text<'a>(text: &'a [u8], name: &str) -> &'a [u8] {
 }
 
 /// Copies an opening tag to `out`, rewriting its URLs. Returns the tag's input length and the element name.
-fn element<'a>(tag: &'a [u8], prefix: &str, out: &mut Vec<u8>) -> Option<(usize, &'a [u8])> {
+fn element<'a>(tag: &'a [u8], mount: &Mount<'_>, out: &mut Vec<u8>) -> Option<(usize, &'a [u8])> {
     let ends = |byte: &u8| byte.is_ascii_whitespace() || matches!(byte, b'>' | b'/');
     let name_end = tag.iter().skip(1).position(ends).map_or(tag.len(), |at| at + 1);
     let name = &tag[1..name_end];
@@ -166,14 +201,13 @@ fn element<'a>(tag: &'a [u8], prefix: &str, out: &mut Vec<u8>) -> Option<(usize,
         }
         out.extend_from_slice(&tag[start..value]);
         let is_address = addresses.iter().any(|known| attribute.eq_ignore_ascii_case(known.as_bytes()));
-        if is_address && begins_at_root(&tag[value..at], prefix) {
+        let url = &tag[value..at];
+        match is_address.then(|| mount.rewrite(url)).flatten() {
             // The client chooses the length of the prefix, and the backend the number of links.
-            if out.len() + prefix.len() > limits::PAGE_BYTES_MAX {
-                return None;
-            }
-            out.extend_from_slice(prefix.as_bytes());
+            Some(url) if out.len() + url.len() > limits::PAGE_BYTES_MAX => return None,
+            Some(url) => out.extend_from_slice(url.as_bytes()),
+            None => out.extend_from_slice(url),
         }
-        out.extend_from_slice(&tag[value..at]);
         if quote.is_some() && at < tag.len() {
             out.push(tag[at]);
             at += 1;
@@ -186,14 +220,28 @@ fn element<'a>(tag: &'a [u8], prefix: &str, out: &mut Vec<u8>) -> Option<(usize,
     Some((at, name))
 }
 
-/// Whether a URL is root-relative and does not have the prefix yet.
-fn begins_at_root(address: &[u8], prefix: &str) -> bool {
-    address.starts_with(b"/") && !address.starts_with(b"//") && !address.starts_with(prefix.as_bytes())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn mount(prefix: &str) -> Mount<'_> {
+        Mount { prefix, client_host: "localhost:8001", backend_host: "10.0.0.1:80" }
+    }
+
+    #[test]
+    fn absolute_urls_of_the_backend_lead_through_the_proxy() {
+        for (url, expected) in [
+            ("http://10.0.0.1:80/x?a", Some("/p/x?a")),
+            ("http://10.0.0.1/x", Some("/p/x")),
+            ("http://localhost:8001/x", Some("http://localhost:8001/p/x")),
+            ("/p/x", Some("/p/x")),
+            ("/x?to=http://other/", Some("/p/x?to=http://other/")),
+            ("http://10.0.0.1:81/x", None),
+            ("x", None),
+        ] {
+            assert_eq!(mount("/p").rewrite(url.as_bytes()).as_deref(), expected, "{url}");
+        }
+    }
 
     #[test]
     fn root_relative_links_get_the_proxy_prefix() {
@@ -216,7 +264,7 @@ mod tests {
             ("<script>", "<script>"),
         ];
         for (page, expect) in table {
-            let got = rewrite(page.as_bytes(), "/p").unwrap();
+            let got = rewrite(page.as_bytes(), &mount("/p")).unwrap();
             assert_eq!(std::str::from_utf8(&got).unwrap(), expect);
         }
     }
@@ -225,13 +273,13 @@ mod tests {
     fn truncated_pages_are_preserved() {
         let page = br#"<a href="/x" b = 'c' d><!-- x --><script>1</script></a>"#;
         for end in 0..page.len() {
-            assert!(rewrite(&page[..end], "").unwrap().len() == end, "only prefixes are added");
+            assert!(rewrite(&page[..end], &mount("")).unwrap().len() == end, "only prefixes are added");
         }
     }
 
     #[test]
     fn prefixes_cannot_inflate_a_page() {
         let page = format!("<a {}>", "href=/ ".repeat(1_000));
-        assert!(rewrite(page.as_bytes(), &"/0".repeat(10_000)).is_none());
+        assert!(rewrite(page.as_bytes(), &mount(&"/0".repeat(10_000))).is_none());
     }
 }

@@ -1,6 +1,6 @@
 //! The `proxy` subresources: plain HTTP to a pod, a service's endpoint or a node agent.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use api::{Reason, Status};
 use http::{HeaderValue, Method, Request, header};
@@ -44,20 +44,35 @@ pub async fn pod(nodes: &NodeClient, context: &Context, path: &str, request: Req
     let ip = current_address(&pod)
         .ok_or_else(|| Status::bad_request(format!("pod {} has no address", named.name)))?;
     let port = match named.port {
-        "" => first_container_port(&pod).unwrap_or(80),
-        text => text.parse().map_err(|_| Status::bad_request(format!("invalid port {text:?}")))?,
+        "" => default_port(&pod, named.scheme),
+        text => parse_port(text)?,
     };
     let node = pod.pointer("/spec/nodeName").and_then(Value::as_str);
     let pod = Some(format!("{}/{}", context.what.namespace, named.name));
     let placement = node.map(|node| Placement { node: node.to_owned(), pod });
-    to_pod(nodes, context, path, request, &named, dialer::Target { host: ip.to_string(), port, placement })
-        .await
+    to_backend(
+        nodes,
+        context,
+        path,
+        request,
+        &named,
+        dialer::Target { host: ip.to_string(), port, placement },
+    )
+    .await
 }
 
 /// A finished pod still reports its last address, which may now belong to a pod in another namespace.
 fn current_address(pod: &Value) -> Option<IpAddr> {
     let is_finished = matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
     pod["status"]["podIP"].as_str().filter(|_| !is_finished)?.parse().ok()
+}
+
+fn parse_port(text: &str) -> Result<u16, Status> {
+    text.parse().map_err(|_| Status::bad_request(format!("invalid port {text:?}")))
+}
+
+fn default_port(pod: &Value, scheme: &str) -> u16 {
+    first_container_port(pod).unwrap_or(if scheme == "https" { 443 } else { 80 })
 }
 
 fn first_container_port(pod: &Value) -> Option<u16> {
@@ -86,7 +101,7 @@ pub async fn service(
     })?;
     let port_name = wanted.get("name").and_then(Value::as_str).unwrap_or_default();
     let to = endpoint(context, named.name, port_name).await?;
-    to_pod(nodes, context, path, request, &named, to).await
+    to_backend(nodes, context, path, request, &named, to).await
 }
 
 async fn endpoint(context: &Context, service: &str, port_name: &str) -> Result<dialer::Target, Status> {
@@ -101,22 +116,25 @@ async fn endpoint(context: &Context, service: &str, port_name: &str) -> Result<d
     Err(Status::unavailable(format!("no endpoints available for service {service:?}")))
 }
 
-/// Proxies to a node agent.
+/// Proxies to a node agent, or to another port of its node.
 pub async fn node(nodes: &NodeClient, context: &Context, path: &str, request: Request<RequestBody>) -> Reply {
     let named = parse(&context.what.name)?;
     let address = node::locate(&context.registry, named.name).await?;
     if !named.port.is_empty() && named.port != address.port.to_string() {
-        return Err(Status::bad_request("only the node agent's port can be proxied"));
+        // A node's tunnel leads only to its agent and its pods, so the server connects directly.
+        let to =
+            dialer::Target { host: address.ip.to_string(), port: parse_port(named.port)?, placement: None };
+        return to_backend(nodes, context, path, request, &named, to).await;
     }
     if let Some(redirect) = without_slash(context, &request) {
         return Ok(redirect);
     }
     let permit = nodes.admit(&address.node, &context.requester.caller).await?;
     let sender = nodes.connect(&address, Some(permit)).await.map_err(dial_error)?;
-    forward(context, path, request, sender, &address.ip.to_string()).await
+    forward(context, path, request, sender, &SocketAddr::new(address.ip, address.port).to_string()).await
 }
 
-async fn to_pod(
+async fn to_backend(
     nodes: &NodeClient,
     context: &Context,
     path: &str,
@@ -177,8 +195,12 @@ async fn forward(
     path: &str,
     request: Request<RequestBody>,
     mut sender: http_client::Sender,
-    host: &str,
+    backend_host: &str,
 ) -> Reply {
+    // Applications build URLs from the host, and compare it with the origin of a WebSocket.
+    let requested = request.uri().authority().map(http::uri::Authority::as_str);
+    let requested = requested.or_else(|| request.headers().get(header::HOST)?.to_str().ok());
+    let host = &requested.unwrap_or(backend_host).to_owned();
     let query = request.uri().query().map(|q| format!("?{q}")).unwrap_or_default();
     let uri = format!("/{path}{query}");
     if tunnel::is_upgrade(request.headers()) {
@@ -190,29 +212,23 @@ async fn forward(
     let backend_response = node::send(&mut sender, outgoing).await.map_err(dial_error)?;
     let (mut parts, body) = backend_response.into_parts();
     parts.headers = forwarding::response_headers(&parts.headers);
-    if let Some(to) = parts.headers.get(header::LOCATION) {
-        if let Some(within) = rewrite_location(context, to) {
-            parts.headers.insert(header::LOCATION, within);
+    let mut response = Response::from_parts(parts, body.map_err(BoxError::from).boxed_unsync());
+    let Some(prefix) = prefix(context) else { return Ok(response) };
+    let mount = links::Mount { prefix, client_host: host, backend_host };
+    if let Some(to) = response.headers_mut().get_mut(header::LOCATION) {
+        if let Some(within) = mount.rewrite(to.as_bytes()).and_then(|url| HeaderValue::try_from(url).ok()) {
+            *to = within;
         }
-        return Ok(Response::from_parts(parts, body.map_err(BoxError::from).boxed_unsync()));
+    } else if links::is_page(response.headers()) {
+        return links::rewritten(response, &mount).await;
     }
-    let response = Response::from_parts(parts, body.map_err(BoxError::from).boxed_unsync());
-    match prefix(context) {
-        Some(prefix) if links::is_page(response.headers()) => links::rewritten(response, prefix).await,
-        _ => Ok(response),
-    }
+    Ok(response)
 }
 
 /// Returns the path prefix under which clients see the backend, without a trailing slash.
 fn prefix(context: &Context) -> Option<&str> {
     let requested = &context.what.path;
     Some(requested.get(..requested.len().checked_sub(context.what.rest.len())?)?.trim_end_matches('/'))
-}
-
-/// Adds the proxy prefix to a root-relative `Location` header from the backend.
-fn rewrite_location(context: &Context, to: &HeaderValue) -> Option<HeaderValue> {
-    let path = to.to_str().ok().filter(|to| to.starts_with('/') && !to.starts_with("//"))?;
-    HeaderValue::from_str(&format!("{}{path}", prefix(context)?)).ok()
 }
 
 #[cfg(test)]
@@ -226,6 +242,11 @@ mod tests {
         assert_eq!(read("web:80").as_deref(), Some("|web|80"));
         assert_eq!(read("https:web:tls").as_deref(), Some("https|web|tls"));
         assert_eq!(read("ftp:web:1"), None);
+    }
+
+    #[test]
+    fn a_pod_without_ports_is_reached_on_the_port_of_the_scheme() {
+        assert_eq!(["", "https"].map(|scheme| default_port(&Value::Null, scheme)), [80, 443]);
     }
 
     #[test]

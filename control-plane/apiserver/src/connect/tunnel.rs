@@ -3,6 +3,7 @@
 
 use api::{Reason, Status};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
+use http_body_util::BodyExt as _;
 use http_client::relay::Relay;
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use hyper_util::rt::TokioIo;
@@ -66,7 +67,14 @@ pub async fn join_if_upgraded(
     mut backend_response: http::Response<Incoming>,
 ) -> Reply {
     if backend_response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return upgrade_error(backend_response).await;
+        let is_for_agent = matches!(context.what.subresource.as_str(), "attach" | "exec" | "portforward");
+        if is_for_agent || backend_response.status().as_u16() < 400 {
+            return upgrade_error(backend_response).await;
+        }
+        // An application's client may need the refusal's headers, such as `WWW-Authenticate`.
+        let (mut parts, body) = backend_response.into_parts();
+        parts.headers = forwarding::response_headers(&parts.headers);
+        return Ok(reply::Response::from_parts(parts, body.map_err(reply::BoxError::from).boxed_unsync()));
     }
     let backend = hyper::upgrade::on(&mut backend_response);
     let mut response = reply::empty(101);

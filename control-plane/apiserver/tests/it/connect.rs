@@ -66,6 +66,25 @@ async fn logs_can_skip_the_verification_of_the_agent() {
 }
 
 #[tokio::test]
+async fn a_proxied_backend_gets_the_clients_host_and_can_refuse_an_upgrade() {
+    let cluster = Cluster::start().await;
+    let mut admin = pod(&cluster).await;
+    let issued =
+        cluster.authority.issue_server("system:node:n1", &[], &[], &[[127, 0, 0, 1].into()]).unwrap();
+    let address = https::serve(&issued, None, |request: Request<Incoming>, _| async move {
+        let response = Response::builder().status(429).header("x-host", &request.headers()["host"]);
+        Ok(response.body(Full::default()).unwrap())
+    })
+    .await;
+    move_agent(&mut admin, address.port()).await;
+    let other_port = admin.get("/api/v1/nodes/n1:9/proxy/x").await;
+    assert_eq!(other_port.message(), "address not allowed", "the node has a loopback address");
+    let response = admin.upgrading().open(Method::GET, "/api/v1/nodes/n1/proxy/x", "", "").await;
+    assert_eq!(response.status(), 429);
+    assert_ne!(response.headers()["x-host"], address.to_string());
+}
+
+#[tokio::test]
 async fn an_upgrade_becomes_an_opaque_tunnel() {
     let cluster = Cluster::start().await;
     let admin = pod(&cluster).await;
