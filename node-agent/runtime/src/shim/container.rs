@@ -11,7 +11,7 @@ use bytes::Bytes;
 use libcontainer::container::Container as Library;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::error::LibcontainerError;
-use libcontainer::oci_spec::runtime::{Mount, Spec};
+use libcontainer::oci_spec::runtime::{LinuxNamespaceType, Mount, Spec};
 use libcontainer::syscall::syscall::SyscallType;
 use nix::errno::Errno;
 use nix::libc;
@@ -41,6 +41,8 @@ pub struct Container {
     pub params: Create,
     /// The seccomp filter for the container's processes.
     pub filter: Option<Filter>,
+    /// The namespaces that the container was created to share with the host.
+    pub host_namespaces: Vec<LinuxNamespaceType>,
     /// Whether libcontainer's init process has been started and will execute the command itself.
     is_becoming_program: Cell<bool>,
     /// Whether the command runs in a child of libcontainer's init process.
@@ -246,7 +248,7 @@ impl Shim {
         let log = params.log.clone().map(Log::open).transpose()?;
         let stdio = Stdio::prepare(params.tty, params.stdin, params.bundle.join("console.sock"))?;
         let plan = self.plan(&params)?;
-        let (filter, Plan { mut first, mut document, outcome, has_successor, may_trace }) =
+        let (filter, Plan { mut first, mut document, outcome, has_successor, may_trace, host_namespaces }) =
             (plan.filter(), plan);
         self.has_tracer.set(self.has_tracer.get() || may_trace);
         first.has_tracer = self.has_tracer.get();
@@ -296,6 +298,7 @@ impl Shim {
             exited: Notify::new(),
             started: Notify::new(),
             filter,
+            host_namespaces,
             is_becoming_program: Cell::new(false),
             has_successor,
             params,

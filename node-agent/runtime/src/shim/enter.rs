@@ -8,7 +8,7 @@
 //! invisible:
 //!
 //! ```text
-//! shim ──starts──▶ helper: no open files except the standard streams ─────▶ joins the cgroup and all namespaces
+//! shim ──starts──▶ helper: no open files except the standard streams ─────▶ joins the cgroup and the namespaces
 //!                  (never visible inside)                                   drops groups, IDs, capabilities
 //!                                    └──starts──▶ the command: visible, with only the container's privileges
 //! ```
@@ -32,7 +32,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use libcontainer::oci_spec::runtime as oci;
+use libcontainer::oci_spec::runtime::{self as oci, LinuxNamespaceType};
 use nix::sys::signal::{SigHandler, Signal, signal};
 use nix::unistd::{ForkResult, dup2_stderr, dup2_stdin, dup2_stdout, fork};
 use rustix::thread::ThreadNameSpaceType;
@@ -64,6 +64,10 @@ pub struct Entry {
     /// The pod's user namespace, if it has one.
     #[serde(default)]
     pub users: Option<Users>,
+    /// The namespaces that the container was created to share with the host. They are not joined, because the
+    /// init process may have left them since.
+    #[serde(default)]
+    pub host_namespaces: Vec<LinuxNamespaceType>,
     /// The container's OOM score adjustment.
     pub oom_score_adj: i32,
 }
@@ -231,7 +235,7 @@ fn enter(entry: Entry, container: File, has_tracer: bool) -> Result<u32> {
     let terminal = entry.terminal.as_deref().map(connect).transpose()?;
     let users = entry.users.as_ref().map(|users| UserNamespaceHandle::open(users, false)).transpose()?;
     entry.cgroups.join_container(&entry.cgroup, container.as_fd(), std::process::id())?;
-    enter_namespaces(container)?;
+    enter_namespaces(container, &entry.host_namespaces)?;
     super::home::add(&mut process.0);
     let has_terminal = terminal.is_some();
     if let Some(terminal) = terminal.map(open_terminal).transpose()? {
@@ -245,20 +249,27 @@ fn enter(entry: Entry, container: File, has_tracer: bool) -> Result<u32> {
 }
 
 /// The namespaces to join. The kernel joins them atomically and in the correct order.
-const NAMESPACES: [ThreadNameSpaceType; 6] = [
-    ThreadNameSpaceType::CONTROL_GROUP,
-    ThreadNameSpaceType::INTER_PROCESS_COMMUNICATION,
-    ThreadNameSpaceType::HOST_NAME_AND_NIS_DOMAIN_NAME,
-    ThreadNameSpaceType::NETWORK,
-    ThreadNameSpaceType::PROCESS_ID,
-    ThreadNameSpaceType::MOUNT,
+const NAMESPACES: [(LinuxNamespaceType, ThreadNameSpaceType); 6] = [
+    (LinuxNamespaceType::Cgroup, ThreadNameSpaceType::CONTROL_GROUP),
+    (LinuxNamespaceType::Ipc, ThreadNameSpaceType::INTER_PROCESS_COMMUNICATION),
+    (LinuxNamespaceType::Uts, ThreadNameSpaceType::HOST_NAME_AND_NIS_DOMAIN_NAME),
+    (LinuxNamespaceType::Network, ThreadNameSpaceType::NETWORK),
+    (LinuxNamespaceType::Pid, ThreadNameSpaceType::PROCESS_ID),
+    (LinuxNamespaceType::Mount, ThreadNameSpaceType::MOUNT),
 ];
 
-fn enter_namespaces(container: File) -> Result<()> {
+/// Returns the namespaces that a container shares with the host, given those in its OCI spec.
+pub fn host_namespaces(listed: &[oci::LinuxNamespace]) -> Vec<LinuxNamespaceType> {
+    let kinds = NAMESPACES.into_iter().map(|(kind, _)| kind);
+    kinds.filter(|kind| listed.iter().all(|namespace| namespace.typ() != *kind)).collect()
+}
+
+fn enter_namespaces(container: File, skipped: &[LinuxNamespaceType]) -> Result<()> {
     // The kernel does not let a thread change mount namespaces while it shares its root directory.
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_FS)
         .map_err(Error::system("unsharing file system attributes"))?;
-    let all = NAMESPACES.into_iter().fold(ThreadNameSpaceType::empty(), |all, one| all | one);
+    let joined = NAMESPACES.into_iter().filter(|(kind, _)| !skipped.contains(kind));
+    let all = joined.fold(ThreadNameSpaceType::empty(), |all, (_, one)| all | one);
     rustix::thread::move_into_thread_name_spaces(container.as_fd(), all)
         .map_err(Error::system("entering the namespaces of the container"))
 }

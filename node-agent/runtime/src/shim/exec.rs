@@ -62,7 +62,9 @@ impl Shim {
         let oom_score_adj = container.params.oom_score_adj;
         let (cgroups, mut process) = (self.cgroups.clone(), params.process);
         super::home::remove_default(&mut process, &container.params);
-        let entry = Entry { cgroups, cgroup, terminal, process, filter, users, oom_score_adj };
+        let host_namespaces = container.host_namespaces.clone();
+        let entry =
+            Entry { cgroups, cgroup, terminal, process, filter, users, host_namespaces, oom_score_adj };
         let _starting = self.begin_start();
         let started = self.enter(&container.process(), entry, file("json"), streams).await;
         let terminal = socket.map(|(path, listener)| {

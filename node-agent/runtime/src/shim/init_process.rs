@@ -79,6 +79,8 @@ pub struct Plan {
     pub has_successor: bool,
     /// Whether the container can have `CAP_SYS_PTRACE`.
     pub may_trace: bool,
+    /// The namespaces that the container shares with the host.
+    pub host_namespaces: Vec<LinuxNamespaceType>,
 }
 
 impl Plan {
@@ -98,6 +100,7 @@ impl Plan {
         let profile = linux.seccomp_mut().take();
         let filter = profile.as_ref().map(|profile| process.compile(profile)).transpose()?;
         let namespaces = linux.namespaces_mut().get_or_insert_default();
+        let host_namespaces = super::enter::host_namespaces(namespaces);
         let joined = namespaces
             .extract_if(.., |namespace| {
                 namespace.typ() == LinuxNamespaceType::Pid && namespace.path().is_some()
@@ -135,6 +138,7 @@ impl Plan {
             document,
             outcome: read,
             has_successor: joined.is_some(),
+            host_namespaces,
         })
     }
 
@@ -311,5 +315,6 @@ mod tests {
         assert_eq!((&mounts[0]["type"], &mounts[0]["source"]), (&json!("bind"), &json!("/pods/x/proc")));
         assert_eq!(mounts[1]["type"], "sysfs");
         assert!(plan.has_successor && plan.first.joining.is_some());
+        assert!(!plan.host_namespaces.contains(&LinuxNamespaceType::Pid));
     }
 }

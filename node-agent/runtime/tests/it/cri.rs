@@ -255,8 +255,10 @@ fn pods_share_the_requested_namespaces() {
             privileged: true,
             ..LinuxContainerSecurityContext::default()
         };
-        let config = with(shell("main", "sleep 4713"), security);
-        let id = node.run_container(&pod, config).await;
+        // Exec stays in the host's namespace even though the init process leaves it.
+        let script = "exec busybox unshare -n sh -c 'touch /left; sleep 4713'";
+        let id = node.run_container(&pod, with(shell("main", script), security)).await;
+        node.exec(&id, &["sh", "-c", "until test -e /left; do sleep 0.1; done"]).await;
         let (network, _) = node.exec(&id, &["readlink", "/proc/self/ns/net"]).await;
         assert_eq!(network.trim(), std::fs::read_link("/proc/thread-self/ns/net").unwrap().to_str().unwrap());
         assert!(node.exec(&id, &["ps", "-o", "args"]).await.0.contains("kontiki-cri serve"));
