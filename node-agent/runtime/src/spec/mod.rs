@@ -127,6 +127,7 @@ impl Request<'_> {
             .set_namespaces(Some(self.namespaces(&security)))
             .set_resources(Some(resources::document(self.config, security.privileged)))
             .set_cgroups_path(Some(self.sandbox_context.cgroup.clone().into()))
+            .set_mount_label(self.selinux.map(|labels| labels.file.to_string()))
             .set_masked_paths(Some(masked))
             .set_readonly_paths(Some(readonly))
             .set_devices(Some(mounts::devices(self.config, security.privileged)?))
@@ -537,13 +538,8 @@ mod tests {
             assert_eq!(process["apparmorProfile"], "web");
             assert_eq!(process["selinuxLabel"], "u:r:container_t:s0:c1,c2");
         }
-        let context = json!("context=u:o:file_t:s0:c1,c2");
-        let mounts = document["mounts"].as_array().unwrap().iter();
-        let labelled = mounts.filter(|mount| mount["options"].as_array().unwrap().contains(&context));
-        assert_eq!(
-            labelled.map(|mount| mount["destination"].clone()).collect::<Vec<_>>(),
-            ["/dev", "/dev/pts"]
-        );
+        assert_eq!(document["linux"]["mountLabel"], "u:o:file_t:s0:c1,c2");
+        assert!(!document["mounts"].to_string().contains("context="), "the kernel refuses a second label");
     }
 
     #[test]

@@ -36,13 +36,6 @@ const DEV_DEPTH_MAX: usize = 3;
 /// Returns the OCI mounts in mount order.
 pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Mount>> {
     let (config, around) = (request.config, request.sandbox_context);
-    // libcontainer passes each option to the kernel separately, so commas in an SELinux level need no
-    // quoting.
-    let context = request.selinux.map(|labels| format!("context={}", labels.file));
-    let labelled = |destination: &str, kind: &str, options: &[&str]| {
-        let options: Vec<&str> = options.iter().copied().chain(context.as_deref()).collect();
-        mount(destination, kind, kind, &options)
-    };
     let sys = if privileged { "rw" } else { "ro" };
     let own = mounted_by_config(config);
     // devpts is mounted from the host's user namespace, so the `tty` group must be a host GID.
@@ -55,9 +48,10 @@ pub fn document(request: &Request<'_>, privileged: bool) -> Result<Vec<Mount>> {
     };
     let base = [
         mount("/proc", "proc", "proc", &["nosuid", "noexec", "nodev"]),
-        labelled("/dev", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
-        labelled(
+        mount("/dev", "tmpfs", "tmpfs", &["nosuid", "strictatime", "mode=755", "size=65536k"]),
+        mount(
             "/dev/pts",
+            "devpts",
             "devpts",
             &["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", &terminals],
         ),
