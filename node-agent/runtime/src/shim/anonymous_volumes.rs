@@ -63,6 +63,11 @@ pub fn add(
 /// Resolves symlinks in `path` as if chrooted to `root`, and returns the result relative to `root`. The path
 /// need not exist.
 pub fn resolve(root: &Path, path: &Path) -> Result<PathBuf> {
+    resolve_with(path, |inside| root.join(inside))
+}
+
+/// Like [`resolve`], but `locate` returns the host path of each path relative to the container's root.
+pub fn resolve_with(path: &Path, locate: impl Fn(&Path) -> PathBuf) -> Result<PathBuf> {
     let (mut resolved, mut rest, mut links) = (PathBuf::new(), PathBuf::from(path), 0);
     loop {
         let mut parts = rest.components();
@@ -74,7 +79,7 @@ pub fn resolve(root: &Path, path: &Path) -> Result<PathBuf> {
             Component::ParentDir => {
                 resolved.pop();
             }
-            Component::Normal(name) => match fs::read_link(root.join(&resolved).join(name)) {
+            Component::Normal(name) => match fs::read_link(locate(&resolved.join(name))) {
                 Ok(target) => (next, links) = (target.join(&next), links + 1),
                 Err(_) => resolved.push(name),
             },

@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::os::fd::AsFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use libcontainer::oci_spec::runtime::Mount;
@@ -14,7 +14,7 @@ use rustix::io::Errno;
 use rustix::mount::{MoveMountFlags, OpenTreeFlags};
 use rustix::thread::LinkNameSpaceType;
 
-use super::anonymous_volumes::resolve;
+use super::anonymous_volumes::resolve_with;
 use crate::error::{Error, Result};
 use crate::spec::mounts::as_bind;
 use crate::sys;
@@ -34,10 +34,17 @@ const REPLACEABLE: [&str; 10] = [
 ];
 
 /// Rejects volumes mounted at or below `/proc`, with the same exceptions as runc. Destinations are resolved
-/// through symlinks in the image, but not through symlinks in other volumes.
+/// through symlinks in the image and in earlier volumes. A symlink that is created after this check is missed.
 pub fn check_mounts(root: &Path, mounts: &[Mount]) -> Result<()> {
+    let mut volumes: Vec<(PathBuf, &Path)> = Vec::new();
     for (destination, source) in mounts.iter().filter_map(as_bind) {
-        let Ok(target) = resolve(root, destination) else { continue };
+        let locate = |path: &Path| {
+            let mut topmost_first = volumes.iter().rev();
+            let found = topmost_first.find_map(|(at, volume)| Some(volume.join(path.strip_prefix(at).ok()?)));
+            found.unwrap_or_else(|| root.join(path))
+        };
+        let Ok(target) = resolve_with(destination, locate) else { continue };
+        volumes.push((target.clone(), source));
         let Ok(inside) = target.strip_prefix("proc") else { continue };
         let is_allowed = if inside.as_os_str().is_empty() {
             rustix::fs::statfs(source).is_ok_and(|source| source.f_type == rustix::fs::PROC_SUPER_MAGIC)

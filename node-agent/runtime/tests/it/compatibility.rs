@@ -59,6 +59,11 @@ fn a_failed_mount_names_its_path_and_cause() {
             let error = node.fail_to_start(pod, ContainerConfig { mounts, ..shell(name, "true") }).await;
             assert!(error.contains("not allowed in /proc"), "{error}");
         }
+        std::os::unix::fs::symlink("/proc/sys", node.path("outer/link")).unwrap();
+        let mounts =
+            vec![host_mount("/outer", &node.path("outer")), host_mount("/outer/link", &node.path("inner"))];
+        let error = node.fail_to_start(pod, ContainerConfig { mounts, ..shell("link", "true") }).await;
+        assert!(error.contains("not allowed in /proc"), "{error}");
     });
 }
 
