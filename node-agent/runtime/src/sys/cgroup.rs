@@ -325,20 +325,29 @@ impl Layout {
 
     /// Like [`update`](Self::update), but converts CPU shares to a weight with the formula that libcontainer
     /// uses for containers, so that the weight stays comparable to those of the pod's other containers.
+    ///
+    /// Fails without writing if a limit's file is missing, unless it is for swap, huge pages or the OOM group,
+    /// which a container also starts without.
     pub fn update_container(&self, group: &str, resources: &Resources) -> Result<()> {
         let mut resources = resources.clone();
         if self.is_unified() && resources.cpu_shares > 0 {
             let weight = container_weight(std::mem::take(&mut resources.cpu_shares));
             resources.unified.entry("cpu.weight".into()).or_insert_with(|| weight.to_string());
         }
+        for (controller, file, _) in self.settings(&resources) {
+            let is_optional = OPTIONAL_PREFIXES.iter().any(|prefix| file.starts_with(prefix));
+            if !is_optional && !self.directory(controller, group).is_some_and(|at| at.join(&file).exists()) {
+                return Err(Error::State(format!(
+                    "cannot set {file}: the container's cgroup has no such file"
+                )));
+            }
+        }
         self.update(group, &resources)
     }
 
     /// Updates a cgroup's limits. Zero or empty fields in `resources` are left unchanged.
     pub fn update(&self, group: &str, resources: &Resources) -> Result<()> {
-        let settings =
-            if self.is_unified() { settings_unified(resources) } else { settings_per_controller(resources) };
-        for (controller, file, value) in settings {
+        for (controller, file, value) in self.settings(resources) {
             let Some(directory) = self.directory(controller, group) else { continue };
             let path = directory.join(&file);
             if path.exists() {
@@ -347,7 +356,14 @@ impl Layout {
         }
         Ok(())
     }
+
+    fn settings(&self, resources: &Resources) -> Vec<Setting> {
+        if self.is_unified() { settings_unified(resources) } else { settings_per_controller(resources) }
+    }
 }
+
+/// The prefixes of the cgroup files that some kernels lack.
+const OPTIONAL_PREFIXES: [&str; 4] = ["hugetlb.", "memory.swap.", "memory.memsw.", "memory.oom.group"];
 
 /// The cgroup file that limits the number of processes and threads.
 pub const PROCESSES_MAX: &str = "pids.max";
@@ -628,6 +644,21 @@ mod tests {
             let resources = Resources { cpu_shares, ..Default::default() };
             Layout::Unified(root.path().into()).update_container("/", &resources).unwrap();
             assert_eq!(fs::read_to_string(&file).unwrap(), expect);
+        }
+    }
+
+    #[test]
+    fn a_resize_fails_without_the_memory_controller_but_not_without_swap() {
+        let root = tempfile::tempdir().unwrap();
+        let resources =
+            Resources { memory_limit_in_bytes: 8, memory_swap_limit_in_bytes: 8, ..Resources::default() };
+        for (layout, file) in [
+            (Layout::Unified(root.path().into()), "memory.max"),
+            (Layout::PerController([("memory".into(), root.path().into())].into()), "memory.limit_in_bytes"),
+        ] {
+            assert!(layout.update_container("/", &resources).is_err(), "{file}");
+            fs::write(root.path().join(file), "").unwrap();
+            layout.update_container("/", &resources).unwrap();
         }
     }
 
