@@ -41,7 +41,7 @@ impl Reference {
         }
         let (rest, digest) = match text.split_once('@') {
             Some((rest, digest)) if is_digest(digest) => (rest, Some(digest.to_string())),
-            Some(_) => return Err(invalid("@ must be followed by a sha256 digest")),
+            Some(_) => return Err(invalid("@ must be followed by a sha256, sha384 or sha512 digest")),
             None => (text, None),
         };
         let (name, tag) = match rest.rsplit_once(':') {
@@ -112,10 +112,11 @@ pub fn canonical_registry(host: &str) -> &str {
     }
 }
 
-/// Whether `text` is a well-formed sha256 digest.
+/// Whether `text` is a well-formed sha256, sha384 or sha512 digest.
 pub fn is_digest(text: &str) -> bool {
-    text.strip_prefix("sha256:").is_some_and(|hex| {
-        hex.len() == 64 && hex.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
+    text.split_once(':').is_some_and(|(algorithm, hex)| {
+        matches!((algorithm, hex.len()), ("sha256", 64) | ("sha384", 96) | ("sha512", 128))
+            && hex.bytes().all(|byte| byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
     })
 }
 
@@ -181,6 +182,7 @@ mod tests {
             &"z".repeat(250),
             "a:b:c d",
             "app@sha256:12",
+            &format!("app@sha512:{}", "a".repeat(64)),
             "app:",
             "a//b",
             "app:-x",

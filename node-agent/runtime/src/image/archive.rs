@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::config::{self, Descriptor, Index, Manifest};
+use super::digest::has_digest;
 use super::reference::{Reference, is_digest};
 use super::store::{Image, LayerSource, Source, Store, check_layer_count, digest_of};
 use super::unpack::decompress;
@@ -249,7 +250,7 @@ impl Layout<'_> {
 
     fn read_verified(&self, digest: &str) -> Result<Vec<u8>> {
         let bytes = self.document(&blob(digest)?)?;
-        if digest_of(&bytes) != digest {
+        if !has_digest(&bytes, digest) {
             return Err(Error::Image(format!(
                 "archive is damaged: the content of {digest} does not match its digest"
             )));
@@ -283,7 +284,7 @@ impl Layout<'_> {
 
 fn blob(digest: &str) -> Result<String> {
     if !is_digest(digest) {
-        return Err(Error::Image(format!("{digest:?} is not a sha256 digest")));
+        return Err(Error::Image(format!("{digest:?} is not a supported digest")));
     }
     Ok(digest.replacen(':', "/", 1)).map(|path| format!("blobs/{path}"))
 }

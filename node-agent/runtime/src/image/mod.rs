@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`mod@reference`] | names: `busybox` is `docker.io/library/busybox:latest` |
 //! | [`config`] | image metadata: manifest, index, configuration |
+//! | `digest` | verifying content with SHA-256, SHA-384 or SHA-512 |
 //! | [`store`] | on-disk storage: documents by digest, unpacked layers by chain ID, names |
 //! | [`unpack`] | extracting a layer into an overlayfs directory, including whiteouts |
 //! | `headers` | the metadata of an entry in a layer archive |
@@ -21,6 +22,7 @@ pub mod admin;
 pub mod archive;
 pub mod build;
 pub mod config;
+mod digest;
 mod headers;
 pub mod implicit_directories;
 pub mod imports;

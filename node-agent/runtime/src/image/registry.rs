@@ -15,13 +15,12 @@ use reqwest::header::{
 };
 use reqwest::{Client, Method, NoProxy, Proxy, Request, RequestBuilder, Response, StatusCode, Url};
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 use tokio::io::AsyncWriteExt;
 
 use super::config::{self, Descriptor};
+use super::digest::{Hasher, has_digest};
 use super::reference::is_digest;
 use super::registries::{Endpoint, Tls, is_loopback};
-use super::store::digest_of;
 use crate::error::{Error, Result, chain};
 use crate::limits::{
     IMAGE_DOCUMENT_BYTES_MAX, REGISTRY_ATTEMPTS_MAX, REGISTRY_BACKOFF, REGISTRY_CONNECT_TIMEOUT,
@@ -136,7 +135,7 @@ impl Repository {
         let get = |offset| Box::pin(self.request(Method::GET, "blobs", digest, offset));
         let mut response = get(0).await?;
         let mut file = tokio::fs::File::create(path).await.map_err(Error::file("creating", path))?;
-        let (mut hash, mut left, mut start) = (Sha256::new(), blob.size, 0);
+        let (mut hash, mut left, mut start) = (Hasher::like(digest), blob.size, 0);
         // The consecutive connections that made little progress, and the bytes that are being sent again.
         let (mut setbacks, mut repeated) = (0, 0);
         loop {
@@ -164,11 +163,7 @@ impl Repository {
             count(chunk.len() as u64);
         }
         file.flush().await.map_err(Error::file("writing", path))?;
-        if format!("sha256:{:x}", hash.finalize()) == blob.digest {
-            Ok(())
-        } else {
-            Err(digest_mismatch(&blob.digest))
-        }
+        if hash.finish() == blob.digest { Ok(()) } else { Err(digest_mismatch(&blob.digest)) }
     }
 
     async fn document(&self, kind: &str, reference: &str) -> Result<Vec<u8>> {
@@ -176,7 +171,7 @@ impl Repository {
             body(self.request(Method::GET, kind, reference, 0).await?, IMAGE_DOCUMENT_BYTES_MAX).await
         };
         let bytes = in_time(Box::pin(fetch)).await?;
-        if is_digest(reference) && digest_of(&bytes) != reference {
+        if is_digest(reference) && !has_digest(&bytes, reference) {
             return Err(digest_mismatch(reference));
         }
         Ok(bytes)
@@ -448,7 +443,7 @@ pub fn validate_digest(digest: &str) -> Result<&str> {
     if is_digest(digest) {
         Ok(digest)
     } else {
-        Err(Error::Image("the registry returned a digest that is not sha256".into()))
+        Err(Error::Image("the registry returned a malformed or unsupported digest".into()))
     }
 }
 
@@ -498,6 +493,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::image::store::digest_of;
 
     /// Serves each request with the status and headers that `handler` returns, and a token in the body.
     async fn serve(listener: &TcpListener, handler: impl Fn(&str) -> String) {

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, ResolveFlags, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::time::{ClockId, clock_gettime};
-use sha2::{Digest, Sha256};
 use tar::{Archive, Entry, EntryType};
 
+use super::digest::Hasher;
 use super::headers::{BLOCK_BYTES, Metadata};
 use super::implicit_directories::ImplicitDirectories;
 use crate::error::{Error, Result};
@@ -37,7 +37,7 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 /// The result of unpacking a layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unpacked {
-    /// `sha256:...` of the uncompressed archive.
+    /// The digest of the uncompressed archive.
     pub diff_id: String,
     /// Size of the uncompressed archive without the zeros that became holes, in bytes.
     pub bytes: u64,
@@ -47,15 +47,20 @@ pub struct Unpacked {
 
 /// Unpacks an archive (plain, gzip or zstd) into an empty directory.
 pub fn unpack(archive: impl Read, directory: &Path) -> Result<Unpacked> {
-    unpack_within(archive, directory, limits::LAYER_CPU_TIME_ALWAYS)
+    unpack_like(archive, directory, "sha256")
 }
 
-fn unpack_within(archive: impl Read, directory: &Path, cpu_time: Duration) -> Result<Unpacked> {
+/// Like [`unpack`], but computes the archive's digest with the algorithm of `digest`.
+pub(super) fn unpack_like(archive: impl Read, directory: &Path, digest: &str) -> Result<Unpacked> {
+    unpack_within(archive, directory, digest, limits::LAYER_CPU_TIME_ALWAYS)
+}
+
+fn unpack_within(archive: impl Read, directory: &Path, digest: &str, cpu_time: Duration) -> Result<Unpacked> {
     let failed = |source| Error::File { action: "unpacking a layer into", path: directory.into(), source };
     let budget = Budget { cpu_deadline: thread_cpu_time() + cpu_time, ..Budget::default() };
     let packed = Metered { inner: archive, bytes: &budget.packed };
     let inner = decompress(packed).map_err(failed)?;
-    let mut reader = Hashing { inner, hash: Sha256::new(), bytes: 0, budget: &budget };
+    let mut reader = Hashing { inner, hash: Hasher::like(digest), bytes: 0, budget: &budget };
     let root = rustix::fs::open(directory, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
         .map_err(|error| failed(error.into()))?;
     let layer = Layer { root, budget: &budget, implicit: RefCell::default() };
@@ -83,7 +88,7 @@ fn unpack_within(archive: impl Read, directory: &Path, cpu_time: Duration) -> Re
     // Data after the end-of-archive blocks is part of the digest.
     io::copy(&mut reader, &mut io::sink()).map_err(failed)?;
     Ok(Unpacked {
-        diff_id: format!("sha256:{:x}", reader.hash.finalize()),
+        diff_id: reader.hash.finish(),
         bytes: reader.bytes - budget.skipped.get(),
         implicit: layer.implicit.take(),
     })
@@ -252,7 +257,7 @@ impl Name {
 /// A reader that hashes the decompressed stream and enforces the expansion limit.
 struct Hashing<'a, R> {
     inner: R,
-    hash: Sha256,
+    hash: Hasher,
     bytes: u64,
     budget: &'a Budget,
 }
@@ -555,7 +560,7 @@ mod tests {
         header.set_size(0);
         archive.append_data(&mut header, "file", io::empty()).unwrap();
         let (archive, directory) = (archive.into_inner().unwrap(), tempfile::tempdir().unwrap());
-        let error = unpack_within(&archive[..], directory.path(), Duration::ZERO).unwrap_err();
+        let error = unpack_within(&archive[..], directory.path(), "sha256", Duration::ZERO).unwrap_err();
         assert!(error.chain().contains("too long to unpack"), "{error:?}");
     }
 }

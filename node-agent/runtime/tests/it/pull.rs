@@ -112,8 +112,16 @@ fn verbose_image_status_reports_a_pull_until_it_is_canceled() {
     });
 }
 
+fn sha512_of(bytes: &[u8]) -> String {
+    format!("sha512:{:x}", <sha2::Sha512 as sha2::Digest>::digest(bytes))
+}
+
 /// Builds an image from empty layers of different sizes. Returns its manifest and its blobs by digest.
 fn image(layer_bytes: &[usize]) -> (String, BTreeMap<String, Vec<u8>>) {
+    image_with(layer_bytes, digest_of)
+}
+
+fn image_with(layer_bytes: &[usize], digest_of: fn(&[u8]) -> String) -> (String, BTreeMap<String, Vec<u8>>) {
     let layers: Vec<Vec<u8>> = layer_bytes.iter().map(|bytes| vec![0; *bytes]).collect();
     let diff_ids: Vec<String> = layers.iter().map(|layer| digest_of(layer)).collect();
     let configuration = json!({"rootfs": {"diff_ids": diff_ids}}).to_string().into_bytes();
@@ -139,8 +147,11 @@ async fn serve_with_tokens(listener: TcpListener, requests: &Mutex<Vec<String>>)
         while !request.ends_with("\r\n\r\n") && stream.read_line(&mut request).await.unwrap() > 0 {}
         let words: Vec<&str> = request.split(' ').collect();
         let path: Vec<&str> = words[1].split('/').collect();
-        let (manifest, blobs) =
-            image(if path.get(2) == Some(&"two") { &[1024, 3072] } else { &[1024, 2048] });
+        let (manifest, blobs) = match path.get(2) {
+            Some(&"two") => image(&[1024, 3072]),
+            Some(&"sha512") => image_with(&[1024, 2048], sha512_of),
+            _ => image(&[1024, 2048]),
+        };
         let index = json!({"manifests": [
             {"digest": digest_of(b"other"), "platform": {"os": "plan9", "architecture": "386"}},
             {"digest": digest_of(manifest.as_bytes()), "platform": config::Platform::current()},
@@ -202,6 +213,12 @@ async fn a_layer_is_downloaded_once_and_reused_only_by_authorized_pulls() {
         assert_eq!(store.find(&format!("{address}/one:3")), Some(again));
         assert!(matches!(pull("one:1", "wrong").await, Err(Error::Unauthorized(_))));
         assert!(matches!(pull("thief:1", "secret").await, Err(Error::ImageNotFound(_))));
+
+        let name = format!("sha512@{}", sha512_of(image_with(&[1024, 2048], sha512_of).0.as_bytes()));
+        let pulled = pull(&name, "secret").await.unwrap();
+        assert!(pulled.layers.iter().all(|layer| !layer.contains(':')), "overlayfs splits paths at a colon");
+        assert_eq!(store.find(&format!("{address}/{name}")), Some(pulled));
+        assert!(pull(&format!("sha512@{}", sha512_of(b"other")), "secret").await.is_err());
     };
     tokio::select! {
         () = serve_with_tokens(listener, &requests) => {}

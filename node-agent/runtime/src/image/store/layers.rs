@@ -140,7 +140,7 @@ impl Store {
         fs::create_dir(&unpacking).map_err(Error::file("creating", &unpacking))?;
         let open = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         fs::set_permissions(&unpacking, open).map_err(Error::file("opening", &unpacking))?;
-        let unpacked = unpack::unpack(source, &unpacking)?;
+        let unpacked = unpack::unpack_like(source, &unpacking, &layer.diff_id)?;
         if unpacked.diff_id != layer.diff_id {
             return Err(Error::Image(format!(
                 "layer is {} but should be {}",
@@ -225,7 +225,7 @@ fn chain_id(parent: Option<&str>, diff_id: &str) -> String {
 /// Truncates a chain ID to 64 bits, so that the paths of 127 layers fit in the overlayfs mount options, which
 /// are limited to one memory page.
 pub(super) fn directory_name(chain_id: &str) -> String {
-    chain_id.trim_start_matches("sha256:").chars().take(16).collect()
+    chain_id.rsplit(':').next().unwrap_or_default().chars().take(16).collect()
 }
 
 /// Syncs the file system, and only then marks the layer records as flushed.
