@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use proto::cri::{
-    ContainerAttributes, ContainerStats, CpuUsage, FilesystemIdentifier, FilesystemUsage,
+    ContainerAttributes, ContainerStats, CpuUsage, FilesystemIdentifier, FilesystemUsage, IoUsage,
     LinuxPodSandboxStats, MemoryUsage, NetworkInterfaceUsage, NetworkUsage, PodSandboxAttributes,
     PodSandboxStats, ProcessUsage, UInt64Value,
 };
@@ -106,6 +106,7 @@ impl Runtime {
                 inodes_used: value(inodes),
             }),
             swap: None,
+            io: usage.and_then(|usage| io(now, &usage)),
         })
     }
 
@@ -126,6 +127,7 @@ impl Runtime {
             network,
             process: Some(ProcessUsage { timestamp: now, process_count: value(usage.pids) }),
             containers,
+            io: io(now, &usage),
         };
         Ok(PodSandboxStats {
             attributes: Some(PodSandboxAttributes {
@@ -142,7 +144,16 @@ impl Runtime {
 
 fn cpu(timestamp: i64, usage: &Usage, rate: &CpuRate) -> CpuUsage {
     let usage_nano_cores = rate.sample(timestamp, usage.cpu_ns);
-    CpuUsage { timestamp, usage_core_nano_seconds: value(usage.cpu_ns), usage_nano_cores }
+    CpuUsage {
+        timestamp,
+        usage_core_nano_seconds: value(usage.cpu_ns),
+        usage_nano_cores,
+        psi: usage.cpu_pressure,
+    }
+}
+
+fn io(timestamp: i64, usage: &Usage) -> Option<IoUsage> {
+    usage.io_pressure.map(|psi| IoUsage { timestamp, psi: Some(psi) })
 }
 
 fn memory(timestamp: i64, usage: &Usage) -> MemoryUsage {
@@ -156,6 +167,7 @@ fn memory(timestamp: i64, usage: &Usage) -> MemoryUsage {
         rss_bytes: value(usage.rss_bytes),
         page_faults: value(usage.page_faults),
         major_page_faults: value(usage.major_page_faults),
+        psi: usage.memory_pressure,
     }
 }
 

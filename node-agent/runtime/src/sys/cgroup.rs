@@ -11,7 +11,7 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
 use libcontainer::oci_spec::runtime::LinuxResources;
-use proto::cri::LinuxContainerResources as Resources;
+use proto::cri::{LinuxContainerResources as Resources, PsiData, PsiStats};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ pub enum Layout {
 }
 
 /// The resource usage of a cgroup.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Usage {
     /// CPU time, in nanoseconds.
     pub cpu_ns: u64,
@@ -51,6 +51,12 @@ pub struct Usage {
     pub major_page_faults: u64,
     /// Number of processes and threads.
     pub pids: u64,
+    /// Pressure stall information for CPU, which needs cgroup v2.
+    pub cpu_pressure: Option<PsiStats>,
+    /// Pressure stall information for memory.
+    pub memory_pressure: Option<PsiStats>,
+    /// Pressure stall information for I/O.
+    pub io_pressure: Option<PsiStats>,
 }
 
 impl Layout {
@@ -295,6 +301,15 @@ impl Layout {
         }
     }
 
+    /// Reads only a cgroup's CPU time, in nanoseconds.
+    pub fn cpu_ns(&self, group: &str) -> u64 {
+        match self.directory("cpuacct", group) {
+            Some(directory) if self.is_unified() => cpu_ns_unified(&directory),
+            Some(directory) => read_number(&directory.join("cpuacct.usage")),
+            None => 0,
+        }
+    }
+
     fn usage_per_controller(&self, group: &str) -> Usage {
         let number = |controller: &str, file: &str| {
             self.directory(controller, group).map_or(0, |directory| read_number(&directory.join(file)))
@@ -306,7 +321,7 @@ impl Layout {
         let key = |name: &str| stat.get(name).copied().unwrap_or(0);
         let memory = number("memory", "memory.usage_in_bytes");
         Usage {
-            cpu_ns: number("cpuacct", "cpuacct.usage"),
+            cpu_ns: self.cpu_ns(group),
             memory_bytes: memory,
             working_set_bytes: memory.saturating_sub(key("total_inactive_file")),
             rss_bytes: key("total_rss"),
@@ -314,6 +329,7 @@ impl Layout {
             page_faults: key("total_pgfault"),
             major_page_faults: key("total_pgmajfault"),
             pids: number("pids", "pids.current"),
+            ..Usage::default()
         }
     }
 
@@ -550,12 +566,11 @@ fn collect_processes(directory: &Path, pids: &mut Vec<u32>) {
 }
 
 fn usage_unified(directory: &Path) -> Usage {
-    let cpu = flat_keyed(&directory.join("cpu.stat"));
     let stat = flat_keyed(&directory.join("memory.stat"));
     let key = |name: &str| stat.get(name).copied().unwrap_or(0);
     let memory = read_number(&directory.join("memory.current"));
     Usage {
-        cpu_ns: cpu.get("usage_usec").copied().unwrap_or(0).saturating_mul(1000),
+        cpu_ns: cpu_ns_unified(directory),
         memory_bytes: memory,
         working_set_bytes: memory.saturating_sub(key("inactive_file")),
         rss_bytes: key("anon"),
@@ -563,7 +578,30 @@ fn usage_unified(directory: &Path) -> Usage {
         page_faults: key("pgfault"),
         major_page_faults: key("pgmajfault"),
         pids: read_number(&directory.join("pids.current")),
+        cpu_pressure: pressure(&directory.join("cpu.pressure")),
+        memory_pressure: pressure(&directory.join("memory.pressure")),
+        io_pressure: pressure(&directory.join("io.pressure")),
     }
+}
+
+fn cpu_ns_unified(directory: &Path) -> u64 {
+    flat_keyed(&directory.join("cpu.stat")).get("usage_usec").copied().unwrap_or(0).saturating_mul(1000)
+}
+
+/// Reads a `*.pressure` file. Its totals are in microseconds, and those of CRI in nanoseconds.
+fn pressure(path: &Path) -> Option<PsiStats> {
+    let text = fs::read_to_string(path).ok()?;
+    let line = |kind: &str| {
+        let pairs = text.lines().find_map(|line| line.strip_prefix(kind))?;
+        let field = |key: &str| pairs.split(' ').find_map(|pair| pair.strip_prefix(key));
+        Some(PsiData {
+            total: field("total=")?.parse::<u64>().ok()?.saturating_mul(1000),
+            avg10: field("avg10=")?.parse().ok()?,
+            avg60: field("avg60=")?.parse().ok()?,
+            avg300: field("avg300=")?.parse().ok()?,
+        })
+    };
+    Some(PsiStats { full: line("full"), some: line("some") })
 }
 
 /// Maps the kernel's "unlimited" value, a number close to the maximum, to 0.
@@ -616,6 +654,16 @@ mod tests {
             let result = restart_if_parent_is_removed(|| failures.next().map_or(Ok(()), Err));
             assert_eq!(result.is_ok(), is_created, "{errors:?}");
         }
+    }
+
+    #[test]
+    fn pressure_is_reported_where_the_kernel_has_it() {
+        let root = tempfile::tempdir().unwrap();
+        fs::write(root.path().join("cpu.pressure"), "some avg10=1.50 avg60=2.00 avg300=3.00 total=4\n")
+            .unwrap();
+        let usage = Layout::Unified(root.path().into()).usage("/");
+        let some = Some(PsiData { total: 4000, avg10: 1.5, avg60: 2.0, avg300: 3.0 });
+        assert_eq!((usage.cpu_pressure, usage.io_pressure), (Some(PsiStats { full: None, some }), None));
     }
 
     #[test]
