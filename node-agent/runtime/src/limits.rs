@@ -221,6 +221,9 @@ pub const REGISTRY_REDIRECTS_MAX: usize = 10;
 /// Maximum nesting depth of image indexes.
 pub const INDEX_DEPTH_MAX: usize = 4;
 
+/// The window of the CPU rates in CRI statistics, as in containerd.
+pub const CPU_SAMPLE_PERIOD: Duration = Duration::from_secs(1);
+
 /// Poll interval for the image directories. An archive is imported once it is unchanged for one interval.
 pub const IMAGE_DIRECTORY_POLL: Duration = Duration::from_secs(1);
 

@@ -15,7 +15,7 @@ use super::sandbox::Sandbox;
 use super::status::listed;
 use super::{Runtime, blocking, now_ns};
 use crate::error::Result;
-use crate::limits::{WALK_AGE_MAX, WALK_ALWAYS_INODES_MAX, WALK_DISK_PERCENT};
+use crate::limits::{CPU_SAMPLE_PERIOD, WALK_AGE_MAX, WALK_ALWAYS_INODES_MAX, WALK_DISK_PERCENT};
 use crate::sys::cgroup::Usage;
 use crate::sys::files;
 
@@ -61,22 +61,55 @@ impl Container {
 /// Measures a CPU rate between samples.
 #[derive(Debug, Default)]
 pub struct CpuRate {
-    /// The timestamp and CPU time of the last sample, both in nanoseconds.
-    last: parking_lot::Mutex<Option<(i64, u64)>>,
+    last: parking_lot::Mutex<Option<Sample>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    at_ns: i64,
+    cpu_ns: u64,
+    /// The average usage since the sample before this one.
+    nanocores: Option<u64>,
 }
 
 impl CpuRate {
-    /// Returns the average CPU usage since the last sample, in nanocores.
-    fn sample(&self, now: i64, cpu_ns: u64) -> Option<UInt64Value> {
-        let last = self.last.lock().replace((now, cpu_ns));
-        let (then, before) = last?;
-        let elapsed = u64::try_from(now - then).ok().filter(|elapsed| *elapsed > 0)?;
-        let used = u128::from(cpu_ns.saturating_sub(before)) * 1_000_000_000 / u128::from(elapsed);
-        value(u64::try_from(used).unwrap_or(u64::MAX))
+    /// Records a sample, and returns the average usage since the previous one, in nanocores.
+    fn sample(&self, at_ns: i64, cpu_ns: u64) -> Option<u64> {
+        let mut last = self.last.lock();
+        let nanocores = last.and_then(|last| {
+            let elapsed = u64::try_from(at_ns - last.at_ns).ok().filter(|elapsed| *elapsed > 0)?;
+            let used = u128::from(cpu_ns.saturating_sub(last.cpu_ns)) * 1_000_000_000 / u128::from(elapsed);
+            Some(u64::try_from(used).unwrap_or(u64::MAX))
+        });
+        *last = Some(Sample { at_ns, cpu_ns, nanocores });
+        nanocores
+    }
+
+    /// Returns the most recent rate. Until there is one, the caller's reading counts as a sample.
+    fn latest(&self, at_ns: i64, cpu_ns: u64) -> Option<u64> {
+        let known = self.last.lock().and_then(|last| last.nanocores);
+        known.or_else(|| self.sample(at_ns, cpu_ns))
     }
 }
 
 impl Runtime {
+    /// Samples the CPU time of pods and running containers forever, so that a rate does not depend on when
+    /// clients ask for it.
+    pub async fn sample_cpu(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(CPU_SAMPLE_PERIOD).await;
+            let sandboxes: Vec<_> = self.sandboxes.lock().values().cloned().collect();
+            for sandbox in sandboxes {
+                let group = sandbox.record.lock().cgroup.clone();
+                sandbox.cpu_rate.sample(now_ns(), self.cgroups.cpu_ns(&group));
+            }
+            let containers: Vec<_> = self.containers.lock().values().cloned().collect();
+            for container in containers.iter().filter(|container| container.check_running().is_ok()) {
+                container.cpu_rate.sample(now_ns(), self.cgroups.cpu_ns(&container.record.cgroup));
+            }
+        }
+    }
+
     /// Returns the resource usage of a container. Only a running one has CPU and memory usage.
     pub async fn container_stats(&self, container: &Arc<Container>) -> Result<ContainerStats> {
         let upper = container.directory.join("upper");
@@ -143,7 +176,7 @@ impl Runtime {
 }
 
 fn cpu(timestamp: i64, usage: &Usage, rate: &CpuRate) -> CpuUsage {
-    let usage_nano_cores = rate.sample(timestamp, usage.cpu_ns);
+    let usage_nano_cores = rate.latest(timestamp, usage.cpu_ns).and_then(value);
     CpuUsage {
         timestamp,
         usage_core_nano_seconds: value(usage.cpu_ns),
@@ -212,6 +245,14 @@ mod tests {
         assert!(!large.is_reusable(soon, [980, 0]));
         assert!(!large.is_reusable(large.at + WALK_AGE_MAX, large.free));
         assert!(!Walk { inodes: 20, ..large }.is_reusable(soon, large.free));
+    }
+
+    #[test]
+    fn a_request_does_not_change_the_window_of_a_known_cpu_rate() {
+        let rate = CpuRate::default();
+        assert_eq!([rate.latest(0, 0), rate.latest(10, 10)], [None, Some(1_000_000_000)]);
+        rate.sample(20, 15);
+        assert_eq!([rate.latest(21, 15), rate.latest(22, 19)], [Some(500_000_000); 2]);
     }
 
     #[test]

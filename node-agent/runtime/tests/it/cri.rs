@@ -84,11 +84,11 @@ fn the_container_lifecycle_works_through_cri() {
         let listed = node.runtime.list_container_stats(ListContainerStatsRequest::default()).await.unwrap();
         let exited = listed.into_inner().stats.remove(0);
         assert!(exited.cpu.is_none() && exited.memory.is_none() && exited.writable_layer.is_some());
-        for has_rate in [false, true] {
-            let request = PodSandboxStatsRequest { pod_sandbox_id: pod.into() };
-            let stats = node.runtime.pod_sandbox_stats(request).await.unwrap().into_inner().stats.unwrap();
-            assert_eq!(stats.linux.unwrap().cpu.unwrap().usage_nano_cores.is_some(), has_rate);
-        }
+        // The first request for a pod has a rate once the runtime has taken a sample by itself.
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        let request = PodSandboxStatsRequest { pod_sandbox_id: pod.into() };
+        let stats = node.runtime.pod_sandbox_stats(request).await.unwrap().into_inner().stats.unwrap();
+        assert!(stats.linux.unwrap().cpu.unwrap().usage_nano_cores.is_some());
 
         let remove = RemoveContainerRequest { container_id: id.clone() };
         node.runtime.remove_container(remove.clone()).await.unwrap();
