@@ -52,9 +52,23 @@ impl Topology {
     /// Selects `count` free CPUs from as few NUMA nodes and sockets as possible, preferring whole cores.
     /// Returns `None` if too few are free.
     pub fn take(&self, free: &CpuSet, count: usize) -> Option<CpuSet> {
-        let taken = best_fit(&self.nodes, free, count, |of_node, count| {
-            best_fit(&self.by_socket(of_node), free, count, |cores, count| take_from(cores, free, count))
-        });
+        let from_nodes = |nodes: &[Vec<CpuSet>], count: usize| {
+            best_fit(nodes, free, count, |of_node, count| {
+                best_fit(&self.by_socket(of_node), free, count, |cores, count| take_from(cores, free, count))
+            })
+        };
+        let sockets = self.by_socket(&self.nodes.concat());
+        let taken =
+            if sockets.len() < self.nodes.len() && self.nodes.iter().all(|cores| room(cores, free) < count) {
+                // A socket has several NUMA nodes, and the container needs more than one.
+                best_fit(&sockets, free, count, |of_socket, count| {
+                    let mut nodes = self.nodes.clone();
+                    nodes.iter_mut().for_each(|cores| cores.retain(|core| of_socket.contains(core)));
+                    from_nodes(&nodes, count)
+                })
+            } else {
+                from_nodes(&self.nodes, count)
+            };
         (taken.len() == count).then_some(taken)
     }
 
@@ -74,18 +88,22 @@ fn best_fit(
     count: usize,
     take: impl Fn(&[CpuSet], usize) -> CpuSet,
 ) -> CpuSet {
-    let room = |cores: &[CpuSet]| cores.iter().flatten().filter(|cpu| free.contains(cpu)).count();
     let mut groups: Vec<&[CpuSet]> = groups.iter().map(Vec::as_slice).collect();
-    groups.sort_by_key(|cores| room(cores));
+    groups.sort_by_key(|cores| room(cores, free));
     let mut taken = CpuSet::new();
     while taken.len() < count && !groups.is_empty() {
         let missing = count - taken.len();
         // Leave the groups with more free CPUs for larger containers. If no group has enough, take all free
         // CPUs from the one that has the most.
-        let at = groups.iter().position(|cores| room(cores) >= missing).unwrap_or(groups.len() - 1);
+        let at = groups.iter().position(|cores| room(cores, free) >= missing).unwrap_or(groups.len() - 1);
         taken.extend(take(groups.remove(at), missing));
     }
     taken
+}
+
+/// Counts the free CPUs of these cores.
+fn room(cores: &[CpuSet], free: &CpuSet) -> usize {
+    cores.iter().flatten().filter(|cpu| free.contains(cpu)).count()
 }
 
 /// Returns the number of CPUs of the node, given where sysfs is mounted. The agent's own affinity and quota
@@ -157,6 +175,13 @@ mod tests {
         let nodes = vec![(0..6).map(|cpu| [cpu].into()).collect()];
         let machine = Topology { nodes, sockets: (0..6).map(|cpu| (cpu, cpu / 3)).collect() };
         assert_eq!(machine.take(&(1..6).collect(), 3), Some([3, 4, 5].into()));
+    }
+
+    #[test]
+    fn a_container_stays_on_the_nodes_of_one_socket() {
+        let nodes = (0..4).map(|node| vec![[2 * node].into(), [2 * node + 1].into()]).collect();
+        let machine = Topology { nodes, sockets: (0..8).map(|cpu| (cpu, cpu / 4)).collect() };
+        assert_eq!(machine.take(&(1..8).collect(), 4), Some([4, 5, 6, 7].into()));
     }
 
     #[test]
