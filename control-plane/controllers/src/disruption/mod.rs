@@ -1,10 +1,11 @@
 //! The disruption controller. Computes how many voluntary disruptions each PodDisruptionBudget allows.
 //!
 //! Owns the PodDisruptionBudget status. The eviction subresource decrements `disruptionsAllowed` in that
-//! status.
+//! status. Also resets stale `DisruptionTarget` conditions of pods.
 
 mod ages;
 mod plan;
+mod stale;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -51,6 +52,7 @@ pub(crate) fn permissions() -> Permissions {
         .allow(READ, "policy", &["poddisruptionbudgets"])
         .allow(READ, "", &["pods"])
         .allow(READ, "apps", &["deployments", "replicasets", "statefulsets"])
+        .allow(&["patch"], "", &["pods/status"])
         .allow(&["get"], "*", &["*/scale"])
         .allow(&["update"], "policy", &["poddisruptionbudgets/status"])
 }
@@ -69,6 +71,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     controller.budgets.add_index(BY_SELECTOR, |budget| {
         label_index::selector_entry(refs::namespace(budget), required_labels(budget))
     });
+    stale::start(context, &controller.pods);
     let queue = Queue::default();
     enqueue_pods(&controller.pods, &queue, {
         let budgets = controller.budgets.clone();

@@ -15,7 +15,7 @@ use k8s_openapi::{
 use crate::pods::{self, Pod, number};
 
 /// How long to wait for a pod's deletion after its eviction was granted. Matches upstream.
-const DISRUPTION_MAX: Duration = Duration::from_secs(120);
+pub(super) const DISRUPTION_MAX: Duration = Duration::from_secs(120);
 
 /// Returns the status and the delay until the next pending disruption expires. `wanted` is the controllers'
 /// total desired replicas, if known. `ages` has the age of each `disruptedPods` entry.

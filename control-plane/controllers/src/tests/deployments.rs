@@ -239,6 +239,19 @@ async fn a_disruption_budget_reports_a_pod_whose_controller_was_replaced() {
     assert_eq!(cluster.wait("the condition", failed).await, Some(0));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_disruption_that_never_happened_is_withdrawn() {
+    let cluster = Cluster::start().await;
+    cluster.add::<Pod>("a", json!({"containers": []})).await;
+    let condition = json!({"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler",
+        "lastTransitionTime": "2020-01-01T00:00:00Z"});
+    cluster.merge_status::<Pod>("ns", "a", json!({"conditions": [condition]})).await;
+    let reset = async |c: &Cluster| {
+        c.pods().await.pop()?.status?.conditions?.into_iter().find(|condition| condition.status == "False")
+    };
+    assert_eq!(cluster.wait("the reset", reset).await.reason, None);
+}
+
 fn replicated(replicas: i32, selector: Value) -> Value {
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": []}});
     json!({"replicas": replicas, "selector": selector, "template": template})
