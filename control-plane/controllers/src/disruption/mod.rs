@@ -7,18 +7,21 @@ mod ages;
 mod plan;
 mod stale;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::objects::Target;
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Permissions, Queue, clock,
     driver::{After, Reconcile},
+    events::Recorder,
     informer::{Cached, Change},
     labels, refs,
+    typed::decode,
 };
 use k8s_openapi::api::{
     apps::v1::{Deployment, ReplicaSet, StatefulSet},
+    autoscaling::v1::Scale,
     policy::v1::PodDisruptionBudget,
 };
 use k8s_openapi::apimachinery::pkg::{apis::meta::v1::OwnerReference, util::intstr::IntOrString};
@@ -32,12 +35,12 @@ use crate::{
     limits,
     pacing::enqueue_pods,
     packed::{self, Packed},
-    podautoscaler::target,
     pods::{self, Pod},
 };
 
 struct Controller {
     client: Client,
+    recorder: Recorder,
     kinds: DiscoveryCache,
     budgets: Informer<PodDisruptionBudget>,
     pods: Informer<Pod>,
@@ -60,6 +63,7 @@ pub(crate) fn permissions() -> Permissions {
 pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
         client: context.client.clone(),
+        recorder: context.recorder("controllermanager"),
         kinds: DiscoveryCache::default(),
         budgets: context.informers.get(),
         pods: pods::follow(&context.informers),
@@ -74,8 +78,8 @@ pub(crate) fn start(context: &Context, _: &Options) {
     stale::start(context, &controller.pods);
     let queue = Queue::default();
     enqueue_pods(&controller.pods, &queue, {
-        let budgets = controller.budgets.clone();
-        move |change| affected_budgets(&budgets, change)
+        let (budgets, recorder) = (controller.budgets.clone(), controller.recorder.clone());
+        move |change| affected_budgets(&budgets, &recorder, change)
     });
     context
         .controller_with_queue("disruption", queue)
@@ -100,14 +104,23 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .run(controller);
 }
 
-/// Budgets that select the pod before or after the change.
-fn affected_budgets(budgets: &Informer<PodDisruptionBudget>, change: &Change<Pod>) -> Vec<ObjectKey> {
-    let mut keys = Vec::new();
-    for pod in [&change.old, &change.new].into_iter().flatten() {
-        let candidates = label_index::selecting(budgets, refs::namespace(&**pod), pod.labels());
-        keys.extend(candidates.iter().filter(|b| selects(b, pod)).map(|b| ObjectKey::of(&b.metadata)));
+/// Budgets that select the pod before or after the change. Warns about a pod with several budgets, because it
+/// cannot be evicted.
+fn affected_budgets(
+    budgets: &Informer<PodDisruptionBudget>,
+    recorder: &Recorder,
+    change: &Change<Pod>,
+) -> Vec<ObjectKey> {
+    let [old, new] = [&change.old, &change.new].map(|pod| -> Vec<ObjectKey> {
+        let Some(pod) = pod.as_deref() else { return Vec::new() };
+        let candidates = label_index::selecting(budgets, refs::namespace(pod), pod.labels());
+        candidates.iter().filter(|b| selects(b, pod)).map(|b| ObjectKey::of(&b.metadata)).collect()
+    });
+    if let [first, second, ..] = new.as_slice() {
+        let message = format!("The pod matches the PodDisruptionBudgets {} and {}", first.name, second.name);
+        recorder.warning(&**change.object(), "MultiplePodDisruptionBudgets", message);
     }
-    keys
+    [old, new].concat()
 }
 
 fn affected_by_scaling<K: Cached>(
@@ -150,6 +163,11 @@ impl Reconcile for Controller {
         });
         let wanted = if needs_scale { self.expected_scale(&selected).await } else { None };
         let retry = (needs_scale && wanted.is_none()).then_some(limits::BUDGET_SCALE_RETRY);
+        if retry.is_some() {
+            self.recorder.warning(&*budget, "CalculateExpectedPodCountFailed", plan::UNKNOWN_SCALE);
+        } else {
+            self.report(&budget, &selected, needs_scale, &ages);
+        }
         let (status, recheck) = plan::plan(&budget, &selected, wanted, &ages, clock::now());
         if budget.status.as_ref() != Some(&status) {
             let changed = PodDisruptionBudget { status: Some(status), ..(*budget).clone() };
@@ -160,6 +178,29 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
+    /// Records the events that explain a blocked drain.
+    fn report(
+        &self,
+        budget: &PodDisruptionBudget,
+        selected: &[Arc<Pod>],
+        needs_scale: bool,
+        ages: &BTreeMap<String, Duration>,
+    ) {
+        if selected.is_empty() {
+            self.recorder.normal(budget, "NoPods", "No matching pods found");
+        }
+        if needs_scale && selected.iter().any(|pod| refs::controller_of(&pod.metadata).is_none()) {
+            let message = "Selected pods have no controller. Set minAvailable to an integer to count them";
+            self.recorder.warning(budget, "UnmanagedPods", message);
+        }
+        for pod in selected.iter().map(|pod| &**pod).filter(|pod| !refs::is_terminating(*pod)) {
+            if ages.get(refs::name(pod)).is_some_and(|age| *age >= plan::DISRUPTION_MAX) {
+                let message = format!("The pod was evicted under {}, but not deleted", refs::name(budget));
+                self.recorder.warning(pod, "NotDeleted", message);
+            }
+        }
+    }
+
     /// Returns the total desired replicas of the pods' controllers, or `None` if any is unknown. Ignores pods
     /// without a controller.
     async fn expected_scale(&self, pods: &[Arc<Pod>]) -> Option<i32> {
@@ -170,9 +211,7 @@ impl Controller {
             let (uid, size) = match group_of(&owner.api_version) {
                 _ if sizes.contains_key(&owner.uid) => continue,
                 "apps" => self.size_of(namespace, owner)?,
-                group => {
-                    (owner.uid.clone(), self.scale_of(namespace, group, &owner.kind, &owner.name).await?)
-                }
+                _ => (owner.uid.clone(), self.scale_of(namespace, owner).await?),
             };
             sizes.insert(uid, size);
         }
@@ -180,18 +219,18 @@ impl Controller {
     }
 
     /// Reads the desired replicas of a ReplicationController or custom resource from its `scale` subresource.
-    async fn scale_of(&self, namespace: &str, group: &str, kind: &str, name: &str) -> Option<i32> {
+    async fn scale_of(&self, namespace: &str, owner: &OwnerReference) -> Option<i32> {
+        let (group, kind, name) = (group_of(&owner.api_version), owner.kind.as_str(), owner.name.as_str());
         let kinds = self.kinds.with_kind(&self.client, group, kind).await.ok()?;
         let resource = kinds.find_kind(group, kind)?.resource.clone();
-        let scale = Target::new(resource, namespace, name).subresource("scale");
-        match target::size(&self.client, &scale).await {
-            Ok(size) => Some(size.wanted),
-            Err(error) => {
-                let error = client::error::chain(&error);
-                tracing::warn!(namespace, kind, name, %error, "cannot read the scale for a disruption budget");
-                None
-            }
-        }
+        let body =
+            self.client.objects().get(&Target::new(resource, namespace, name).subresource("scale")).await;
+        let body = body.inspect_err(|status| {
+            tracing::warn!(namespace, kind, name, error = %status.message, "cannot read the scale for a disruption budget");
+        });
+        let scale: Scale = decode(&body.ok()?).ok()?;
+        let replicas = scale.spec.and_then(|spec| spec.replicas).unwrap_or(0);
+        (scale.metadata.uid.as_ref() == Some(&owner.uid)).then_some(replicas)
     }
 
     fn size_of(&self, namespace: &str, owner: &OwnerReference) -> Option<(String, i32)> {
@@ -203,10 +242,8 @@ impl Controller {
             "ReplicaSet" => {
                 let set = self.replica_sets.find(namespace, name)?;
                 let own = of(set.metadata.uid.as_deref()?, set.replicas)?;
-                match refs::controller_of(&set.metadata).filter(|o| o.kind == "Deployment") {
-                    Some(owner) => self.size_of(namespace, owner),
-                    None => Some(own),
-                }
+                let parent = refs::controller_of(&set.metadata).filter(|o| o.kind == "Deployment");
+                parent.and_then(|parent| self.size_of(namespace, parent)).or(Some(own))
             }
             "Deployment" => {
                 let deployment = self.deployments.find(namespace, name)?;

@@ -16,6 +16,8 @@ use crate::pods::{self, Pod, number};
 
 /// How long to wait for a pod's deletion after its eviction was granted. Matches upstream.
 pub(super) const DISRUPTION_MAX: Duration = Duration::from_secs(120);
+/// Why the expected pod count can be unknown.
+pub(super) const UNKNOWN_SCALE: &str = "the controller of a selected pod does not exist or has no scale";
 
 /// Returns the status and the delay until the next pending disruption expires. `wanted` is the controllers'
 /// total desired replicas, if known. `ages` has the age of each `disruptedPods` entry.
@@ -27,15 +29,14 @@ pub(super) fn plan(
     now: Timestamp,
 ) -> (PodDisruptionBudgetStatus, Option<Duration>) {
     let before = budget.status.clone().unwrap_or_default();
+    let Some((expected, desired)) = expected_and_desired(budget, number(selected.len()), wanted) else {
+        return (blocked(before, now), None);
+    };
     let (disrupted, recheck) = pending_disruptions(before.disrupted_pods.unwrap_or_default(), selected, ages);
     let counts = |pod: &&Arc<Pod>| {
         pods::is_active(pod) && pods::is_ready(pod) && !disrupted.contains_key(refs::name(&***pod))
     };
     let healthy = number(selected.iter().filter(counts).count());
-    let present = number(selected.len());
-    let goal = expected_and_desired(budget, present, wanted);
-    // Allow no disruptions if the expected count is unknown.
-    let (expected, desired) = goal.unwrap_or((present, present));
     let allowed = if expected == 0 { 0 } else { (healthy - desired).max(0) };
     let status = PodDisruptionBudgetStatus {
         current_healthy: Some(healthy),
@@ -44,14 +45,22 @@ pub(super) fn plan(
         disruptions_allowed: Some(allowed),
         disrupted_pods: Some(disrupted).filter(|d| !d.is_empty()),
         observed_generation: budget.metadata.generation,
-        conditions: Some(conditions(
-            before.conditions.unwrap_or_default(),
-            budget,
-            goal.map(|_| allowed),
-            now,
-        )),
+        conditions: Some(conditions(before.conditions, budget.metadata.generation, Some(allowed), now)),
     };
     (status, recheck)
+}
+
+/// Returns the status of a budget whose expected pod count is unknown. It allows no disruptions, and keeps the
+/// last counts and the generation that they belong to.
+fn blocked(before: PodDisruptionBudgetStatus, now: Timestamp) -> PodDisruptionBudgetStatus {
+    PodDisruptionBudgetStatus {
+        disruptions_allowed: Some(0),
+        current_healthy: before.current_healthy.or(Some(0)),
+        desired_healthy: before.desired_healthy.or(Some(0)),
+        expected_pods: before.expected_pods.or(Some(0)),
+        conditions: Some(conditions(before.conditions, before.observed_generation, None, now)),
+        ..before
+    }
 }
 
 /// Returns the `disruptedPods` entries whose eviction was granted but whose pod has not been deleted yet.
@@ -88,7 +97,7 @@ fn expected_and_desired(
     match spec.and_then(|s| s.min_available.as_ref()) {
         Some(IntOrString::Int(least)) => Some((present, *least)),
         Some(share) => wanted.map(|expected| (expected, resolve_int_or_percent(share, expected))),
-        None => Some((present, 0)),
+        None => Some((0, 0)),
     }
 }
 
@@ -103,16 +112,17 @@ fn resolve_int_or_percent(value: &IntOrString, total: i32) -> i32 {
 }
 
 fn conditions(
-    mut all: Vec<Condition>,
-    budget: &PodDisruptionBudget,
+    all: Option<Vec<Condition>>,
+    observed_generation: Option<i64>,
     allowed: Option<i32>,
     now: Timestamp,
 ) -> Vec<Condition> {
     let (status, reason, message) = match allowed {
         Some(1..) => ("True", "SufficientPods", ""),
         Some(_) => ("False", "InsufficientPods", ""),
-        None => ("False", "SyncFailed", "the controller of a selected pod does not exist or has no scale"),
+        None => ("False", "SyncFailed", UNKNOWN_SCALE),
     };
+    let mut all = all.unwrap_or_default();
     let known = all.iter().position(|c| c.type_ == "DisruptionAllowed").map(|i| all.remove(i));
     let since = known.filter(|c| c.status == status).map(|c| c.last_transition_time);
     all.push(Condition {
@@ -120,7 +130,7 @@ fn conditions(
         status: status.to_owned(),
         reason: reason.to_owned(),
         message: message.to_owned(),
-        observed_generation: budget.metadata.generation,
+        observed_generation,
         last_transition_time: since.unwrap_or_else(|| whole_seconds(now)),
     });
     all
@@ -156,7 +166,8 @@ mod tests {
             (json!({"minAvailable": "50%"}), 5, 5, Some(5), (5, 3, 2)),
             (json!({"maxUnavailable": 1}), 4, 4, Some(5), (5, 4, 0)),
             (json!({"maxUnavailable": "20%"}), 5, 5, Some(5), (5, 4, 1)),
-            (json!({"maxUnavailable": 1}), 3, 3, None, (3, 3, 0)),
+            (json!({"maxUnavailable": 1}), 3, 3, None, (0, 0, 0)),
+            (json!({}), 3, 3, None, (0, 0, 0)),
             (json!({"minAvailable": 0}), 0, 0, Some(0), (0, 0, 0)),
         ];
         for (spec, ready, all, wanted, expect) in cases {

@@ -252,6 +252,29 @@ async fn a_disruption_that_never_happened_is_withdrawn() {
     assert_eq!(cluster.wait("the reset", reset).await.reason, None);
 }
 
+#[tokio::test(start_paused = true)]
+async fn events_explain_why_a_disruption_budget_blocks_evictions() {
+    let cluster = Cluster::start().await;
+    let recorded = async |reason: &str| cluster.wait(reason, async |c| c.messages(reason).await.pop()).await;
+    for name in ["a", "b"] {
+        cluster.add::<PodDisruptionBudget>(name, json!({"maxUnavailable": 1, "selector": {}})).await;
+    }
+    recorded("NoPods").await;
+    cluster.add::<Pod>("bare", json!({"containers": []})).await;
+    recorded("UnmanagedPods").await;
+    recorded("MultiplePodDisruptionBudgets").await;
+    let evicted = json!({"disruptedPods": {"bare": "2020-01-01T00:00:00Z"}});
+    cluster.merge_status::<PodDisruptionBudget>("ns", "a", evicted).await;
+    recorded("NotDeleted").await;
+
+    cluster.add::<ReplicationController>("rc", replicated(0, json!({"a": "b"}))).await;
+    let owner = json!({"apiVersion": "v1", "kind": "ReplicationController", "name": "rc", "uid": "earlier",
+        "controller": true});
+    let patch = json!({"metadata": {"ownerReferences": [owner], "finalizers": ["a/b"]}});
+    cluster.api::<Pod>().merge("bare", &patch).await.unwrap();
+    recorded("CalculateExpectedPodCountFailed").await;
+}
+
 fn replicated(replicas: i32, selector: Value) -> Value {
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": []}});
     json!({"replicas": replicas, "selector": selector, "template": template})
