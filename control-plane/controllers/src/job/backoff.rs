@@ -44,13 +44,7 @@ pub(super) fn end_of(pod: &Pod) -> i64 {
 /// Returns the time at which the pod's last container exited, in Unix seconds, or `None` if a container has
 /// not exited yet. Init containers other than sidecars are ignored, because they exit earlier.
 fn last_container(pod: &Pod) -> Option<i64> {
-    let init = pod.spec.iter().flat_map(|s| s.init_containers.iter().flatten());
-    let sidecars: Vec<&str> =
-        init.filter(|c| c.restart_policy.as_deref() == Some("Always")).map(|c| c.name.as_str()).collect();
-    let status = pod.status.as_ref()?;
-    let of_init = status.init_container_statuses.iter().flatten();
-    let all = status.container_statuses.iter().flatten();
-    let all = all.chain(of_init.filter(|c| sidecars.contains(&c.name.as_str())));
+    let all = pod.status.as_ref()?.container_statuses.iter().flatten().chain(pods::sidecar_statuses(pod));
     let end = |c: &ContainerStatus| {
         c.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref().map(|t| t.0.as_second())
     };

@@ -88,11 +88,20 @@ pub(crate) fn node_name(pod: &Pod) -> &str {
     pod.spec.as_ref().and_then(|s| s.node_name.as_deref()).unwrap_or("")
 }
 
-pub(crate) fn restarts_max(pod: &Pod) -> i32 {
-    let status = pod.status.as_ref();
-    let counts =
-        status.and_then(|s| s.container_statuses.as_ref()).into_iter().flatten().map(|c| c.restart_count);
-    counts.max().unwrap_or(0)
+/// Returns the highest restart count among the pod's regular containers, and among its sidecars.
+pub(crate) fn restarts_max(pod: &Pod) -> (i32, i32) {
+    let regular = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    let regular = regular.map(|c| c.restart_count).max().unwrap_or(0);
+    (regular, sidecar_statuses(pod).map(|c| c.restart_count).max().unwrap_or(0))
+}
+
+/// Returns the statuses of the init containers that keep running.
+pub(crate) fn sidecar_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    let statuses = pod.status.iter().flat_map(|status| status.init_container_statuses.iter().flatten());
+    statuses.filter(|status| {
+        let mut init = pod.spec.iter().flat_map(|spec| spec.init_containers.iter().flatten());
+        init.any(|c| c.name == status.name && c.restart_policy.as_deref() == Some("Always"))
+    })
 }
 
 /// Index of pods by the PVCs that they mount.

@@ -34,12 +34,16 @@ fn compare(a: &Pod, b: &Pod, neighbors: &HashMap<String, usize>, now: Timestamp)
         )
     };
     // Prefer deleting pods that became ready more recently, restarted more often, or are newer.
+    // Similar ages count as equal, and the random UID breaks the tie. The newest pods are often the ones that
+    // restored the spread across zones after an outage.
+    let magnitude = |since: Option<Timestamp>| now.duration_since(since?).as_nanos().checked_ilog2();
     let record = |pod: &Pod| {
-        let ready_since = if pods::is_ready(pod) { pods::ready_since(pod).unwrap_or(now) } else { now };
-        let created = pod.metadata.creation_timestamp.as_ref().map_or(now, |t| t.0);
-        (Reverse(ready_since), Reverse(pods::restarts_max(pod)), Reverse(created))
+        let created = pod.metadata.creation_timestamp.as_ref().map(|t| t.0);
+        (magnitude(pods::ready_since(pod)), Reverse(pods::restarts_max(pod)), magnitude(created))
     };
-    standing(a).cmp(&standing(b)).then_with(|| record(a).cmp(&record(b)))
+    standing(a)
+        .cmp(&standing(b))
+        .then_with(|| (record(a), &a.metadata.uid).cmp(&(record(b), &b.metadata.uid)))
 }
 
 fn phase_rank(pod: &Pod) -> u8 {
@@ -103,5 +107,19 @@ mod tests {
         ];
         let names: String = order(&pods).iter().map(|n| n[..1].to_owned()).collect();
         assert_eq!(names, "01234567");
+    }
+
+    #[test]
+    fn pods_of_similar_age_are_ranked_by_sidecar_restarts_and_then_randomly() {
+        let pod = |uid: &str, since: &str, restarts: i32| {
+            let mut pod = running("lonely", Some(since), "0", since);
+            pod["metadata"]["uid"] = json!(uid);
+            pod["spec"]["initContainers"] = json!([{"name": "proxy", "restartPolicy": "Always"}]);
+            pod["status"]["initContainerStatuses"] = json!([{"name": "proxy", "restartCount": restarts}]);
+            pod
+        };
+        let (early, late) = ("2026-01-01T00:00:00Z", "2026-01-01T00:10:00Z");
+        let pods = [("2", pod("b", late, 0)), ("1", pod("a", early, 0)), ("0", pod("c", early, 1))];
+        assert_eq!(order(&pods).concat(), "012");
     }
 }
