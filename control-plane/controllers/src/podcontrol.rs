@@ -68,13 +68,12 @@ impl PodControl {
                 self.recorder.normal(owner, "SuccessfulCreate", format!("Created pod: {name}"));
             }
             if let Some(error) = failed.into_iter().find_map(Result::err) {
-                if !error.is_namespace_terminating() {
-                    self.recorder.warning(
-                        owner,
-                        "FailedCreate",
-                        format!("Error creating: {}", error_message(&error)),
-                    );
+                // No creation can succeed anymore, and the owner is about to be deleted.
+                if error.is_namespace_terminating() {
+                    return Ok(created_count + created.len());
                 }
+                let message = format!("Error creating: {}", error_message(&error));
+                self.recorder.warning(owner, "FailedCreate", message);
                 return Err(error);
             }
             created_count = end;
