@@ -105,7 +105,9 @@ pub(super) fn shrink_old(bounds: Bounds, new: &ReplicaSet, old: &[ReplicaSet]) -
         sizes[*i] -= go;
         may_go -= go;
     }
-    let available_now = old.iter().map(available).fold(available(new), i32::saturating_add);
+    // The status of a ReplicaSet that has just shrunk still counts the pods that are being deleted.
+    let staying = old.iter().map(|set| available(set).min(size(set)));
+    let available_now = staying.fold(available(new), i32::saturating_add);
     let mut may_go = (available_now - minimum).max(0);
     for i in &order {
         let go = sizes[*i].min(may_go);
@@ -171,6 +173,7 @@ mod tests {
             (set("new", 3, 0), vec![set("old", 10, 10)], vec![(0, 8)]),
             (set("new", 5, 0), vec![set("old", 8, 8)], vec![]),
             (set("new", 5, 5), vec![set("old", 8, 8)], vec![(0, 3)]),
+            (set("new", 8, 4), vec![set("old", 5, 8)], vec![(0, 4)]),
             (set("new", 3, 0), vec![set("a", 4, 0), set("b", 6, 6)], vec![(0, 2)]),
             (set("new", 10, 10), vec![set("a", 0, 0), set("b", 1, 1)], vec![(1, 0)]),
         ];
