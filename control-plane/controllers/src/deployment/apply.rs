@@ -7,7 +7,7 @@ use serde_json::json;
 use super::{
     Controller,
     plan::{Action, Plan},
-    revision, rolling, status,
+    revision, rollback, rolling, status,
 };
 use crate::{podcontrol::error_message, writes::if_found};
 
@@ -29,6 +29,18 @@ impl Controller {
         let is_revised = plan.actions.iter().any(|action| matches!(action, Action::Revise(_)));
         write_status(&self.client, deployment, plan.status, is_revised).await?;
         Ok(plan.recheck.map_or(After::Change, After::Delay))
+    }
+
+    /// Updates the stored Deployment, because the cache may lag and does not keep every field.
+    pub(super) async fn roll_back(&self, cached: &Deployment, sets: &[ReplicaSet]) -> Result<After, Error> {
+        let deployments = self.client.namespaced::<Deployment>(refs::namespace(cached));
+        let mut live = deployments.get(refs::name(cached)).await?;
+        if let Some(wanted) = rollback::requested(&live).filter(|_| refs::uid(&live) == refs::uid(cached)) {
+            let (kind, reason, message) = rollback::roll_back(&mut live, sets, wanted);
+            self.client.update(&live).await?;
+            self.recorder.event(&refs::object_reference(&live), kind, reason, &message);
+        }
+        Ok(After::Change)
     }
 
     /// Asks the server. While the cache lags, the garbage collector would delete each new ReplicaSet, and each

@@ -9,12 +9,14 @@
 //! | `rolling` | the limits of a rolling update step |
 //! | `scaling` | proportional scaling across revisions |
 //! | `revision` | annotations, history, template hash and equality |
+//! | `rollback` | rollbacks that an annotation requests |
 //! | `status` | counts and conditions |
 //! | `apply` | the writes and events |
 
 mod apply;
 mod plan;
 mod revision;
+mod rollback;
 mod rolling;
 mod scaling;
 mod status;
@@ -55,8 +57,8 @@ pub(crate) fn permissions() -> Permissions {
         .allow(READ, "apps", &["deployments", "replicasets"])
         .allow(READ, "", &["pods"])
         .allow(&["create", "patch", "delete"], "apps", &["replicasets"])
-        .allow(&["patch"], "apps", &["deployments", "deployments/status"])
-        .allow(&["update"], "apps", &["deployments/finalizers"])
+        .allow(&["patch"], "apps", &["deployments/status"])
+        .allow(&["update"], "apps", &["deployments", "deployments/finalizers"])
 }
 
 pub(crate) fn start(context: &Context, _: &Options) {
@@ -153,7 +155,10 @@ impl Reconcile for Controller {
             .filter(|set| claim::owned(&self.pods, &***set).iter().any(|p| !pods::is_terminal(p)))
             .map(|set| refs::uid(&**set).to_owned())
             .collect();
-        let sets = sets.into_iter().map(Arc::unwrap_or_clone).collect();
+        let sets: Vec<ReplicaSet> = sets.into_iter().map(Arc::unwrap_or_clone).collect();
+        if rollback::requested(&deployment).is_some() {
+            return self.roll_back(&deployment, &sets).await;
+        }
         let observed = plan::Observed { deployment: &deployment, sets, running, now: clock::now() };
         self.apply(&deployment, plan::plan(observed)).await
     }

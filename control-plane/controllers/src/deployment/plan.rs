@@ -186,7 +186,11 @@ impl<'a> Draft<'a> {
         if !active.is_empty() {
             return active.into_iter().for_each(|i| self.resize(i, 0));
         }
-        if self.old_sets().any(|i| self.running.iter().any(|uid| uid == refs::uid(&self.sets[i]))) {
+        let has_pods = |set: &ReplicaSet| {
+            set.status.as_ref().is_some_and(|status| status.replicas > 0)
+                || self.running.iter().any(|uid| uid == refs::uid(set))
+        };
+        if self.old_sets().any(|i| has_pods(&self.sets[i])) {
             return;
         }
         self.revise_or_create();
@@ -302,5 +306,19 @@ mod tests {
             let Some(Action::Create(set)) = actions.first() else { panic!("{share}: {actions:?}") };
             assert_eq!(rolling::size(set), expected, "{share} of {replicas}");
         }
+    }
+
+    #[test]
+    fn recreate_waits_for_pods_that_only_the_old_status_shows() {
+        let spec = json!({"selector": {}, "template": {}, "strategy": {"type": "Recreate"}});
+        let deployment = json!({"metadata": {"name": "w".repeat(253)}, "spec": spec});
+        let deployment: Deployment = serde_json::from_value(deployment).unwrap();
+        let actions = |replicas: i32| {
+            let old = json!({"spec": {"replicas": 0, "selector": {}}, "status": {"replicas": replicas}});
+            let (sets, running) = (vec![serde_json::from_value(old).unwrap()], Vec::new());
+            plan(Observed { deployment: &deployment, sets, running, now: Timestamp::UNIX_EPOCH }).actions
+        };
+        assert!(actions(1).is_empty());
+        assert!(matches!(&actions(0)[0], Action::Create(set) if refs::name(&**set).len() == 253));
     }
 }

@@ -18,14 +18,18 @@ pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
+/// Asks the controller to restore a revision. Zero means the previous one.
+pub(super) const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
+/// The maximum length of a ReplicaSet's name.
+const NAME_CHARS_MAX: usize = 253;
 /// Annotations of a Deployment that its ReplicaSets do not inherit.
-const NOT_INHERITED: [&str; 8] = [
+pub(super) const NOT_INHERITED: [&str; 8] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     REVISION_HISTORY,
     DESIRED_REPLICAS,
     MAX_REPLICAS,
-    "deprecated.deployment.rollback.to",
+    ROLLBACK_TO,
     client::placement::PLACED_BY,
     client::placement::LOCAL_REPLICAS,
 ];
@@ -95,7 +99,9 @@ pub(super) fn new_set(deployment: &Deployment) -> ReplicaSet {
     let mut selector = spec.selector.clone();
     selector.match_labels.get_or_insert_default().insert(HASH_LABEL.to_owned(), hash.clone());
     let mut set = ReplicaSet::default();
-    set.metadata.name = Some(format!("{}-{hash}", refs::name(deployment)));
+    let name = refs::name(deployment);
+    set.metadata.name =
+        Some(format!("{}-{hash}", name.get(..NAME_CHARS_MAX - 1 - hash.len()).unwrap_or(name)));
     set.metadata.namespace = deployment.metadata.namespace.clone();
     set.metadata.labels = Some(labels);
     set.metadata.owner_references = Some(vec![refs::controller_reference(deployment)]);

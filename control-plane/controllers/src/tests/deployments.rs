@@ -275,6 +275,21 @@ async fn events_explain_why_a_disruption_budget_blocks_evictions() {
     recorded("CalculateExpectedPodCountFailed").await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_annotation_rolls_a_deployment_back() {
+    let cluster = Cluster::with_web(1).await;
+    cluster.patch(image("two")).await;
+    cluster.rolled_out(1, "two").await;
+    for (revision, reason) in [("7", "RevisionNotFound"), ("2", "TemplateUnchanged"), ("0", "")] {
+        cluster
+            .patch(json!({"metadata": {"annotations": {"deprecated.deployment.rollback.to": revision}}}))
+            .await;
+        let reason = format!("DeploymentRollback{reason}");
+        cluster.wait(&reason, async |c| c.messages(&reason).await.pop()).await;
+    }
+    cluster.rolled_out(1, "one").await;
+}
+
 fn replicated(replicas: i32, selector: Value) -> Value {
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": []}});
     json!({"replicas": replicas, "selector": selector, "template": template})
