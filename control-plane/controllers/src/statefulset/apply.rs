@@ -91,6 +91,10 @@ impl Controller {
     ) -> Result<(), Error> {
         let wanted = pod::pod(set, template, ordinal, revision);
         let (name, owner) = (refs::name(&wanted), refs::name(set));
+        let find = |claim: String| self.claims.find(refs::namespace(set), &claim);
+        if pod::claim_names(set, ordinal).filter_map(find).any(|claim| claims::is_stale(set, name, &claim)) {
+            return Err(Error::internal("create pod", name, "a claim belongs to its predecessor"));
+        }
         self.create_claims(set, ordinal, name).await?;
         match self.client.create(&wanted).await {
             Ok(created) => {
@@ -118,7 +122,11 @@ impl Controller {
             let claim = pod::claim(set, ordinal, template);
             let (name, owner) = (refs::name(&claim), refs::name(set));
             if let Some(found) = self.claims.find(refs::namespace(&claim), name) {
-                if refs::is_terminating(&*found) || claims::is_stale(set, pod, &found) {
+                if refs::is_terminating(&*found) {
+                    let message = format!(
+                        "Create Pod {pod} in StatefulSet {owner} failed error: pvc {name} is being deleted"
+                    );
+                    self.recorder.warning(set, "FailedCreate", message);
                     return Err(Error::internal("wait for claim", name, "it is being deleted"));
                 }
                 continue;

@@ -80,6 +80,22 @@ async fn a_pod_is_scaled_away_although_its_claim_is_being_deleted() {
     assert!(cluster.api::<PersistentVolumeClaim>().get_opt("data-db-0").await.unwrap().is_some());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_pending_pod_that_is_wanted_again_no_longer_owns_its_claim() {
+    let cluster = Cluster::start().await;
+    let mut spec = db(1, json!([]));
+    spec["persistentVolumeClaimRetentionPolicy"] = json!({"whenScaled": "Delete", "whenDeleted": "Retain"});
+    cluster.add::<StatefulSet>("db", spec).await;
+    let pod = cluster.wait("the pod", async |c| c.pods().await.pop()).await;
+    let condemned = json!({"metadata": {"ownerReferences": [client::refs::controller_reference(&pod)]}});
+    cluster.api::<PersistentVolumeClaim>().merge("data-db-0", &condemned).await.unwrap();
+    cluster.db_after_a_second().await;
+    cluster.api::<StatefulSet>().merge("db", &json!({"spec": {"minReadySeconds": 1}})).await.unwrap();
+    cluster.db_after_a_second().await;
+    let claim = cluster.api::<PersistentVolumeClaim>().get("data-db-0").await.unwrap();
+    assert!(client::refs::controller_of(&claim.metadata).is_none());
+}
+
 impl Cluster {
     async fn create_db(&self) {
         self.create::<StatefulSet>(json!({
