@@ -53,7 +53,9 @@ impl Controller {
         }
         for pod in all.iter().filter(|pod| !plan.delete.iter().any(|doomed| Arc::ptr_eq(doomed, pod))) {
             if let Some(patch) = pod::identity_patch(set, pod) {
-                if_found(self.client.merge_if_unchanged(&**pod, patch).await)?;
+                let updated = if_found(self.client.merge_if_unchanged(&**pod, patch).await);
+                self.report(set, "Update", pod, updated.as_ref().err());
+                updated?;
             }
         }
         let label = |p: &Arc<Pod>| p.labels()?.get(history::HASH_LABEL).cloned();
@@ -182,12 +184,22 @@ impl Controller {
     }
 
     async fn delete(&self, set: &StatefulSet, doomed: &Pod) -> Result<(), Error> {
-        if if_found(self.client.delete_seen(doomed).await)?.is_some() {
+        let deleted = if_found(self.client.delete_seen(doomed).await);
+        self.report(set, "Delete", doomed, deleted.as_ref().err());
+        if deleted?.is_some() {
             self.expectations.deleted(&ObjectKey::of(&set.metadata), std::iter::once(doomed));
-            let message =
-                format!("Delete Pod {} in StatefulSet {} successful", refs::name(doomed), refs::name(set));
-            self.recorder.normal(set, "SuccessfulDelete", message);
         }
         Ok(())
+    }
+
+    /// Records the outcome of a pod's update or deletion.
+    fn report(&self, set: &StatefulSet, verb: &str, pod: &Pod, error: Option<&Error>) {
+        let action = format!("{verb} Pod {} in StatefulSet {}", refs::name(pod), refs::name(set));
+        if let Some(error) = error {
+            let message = format!("{action} failed error: {}", error_message(error));
+            self.recorder.warning(set, &format!("Failed{verb}"), message);
+        } else {
+            self.recorder.normal(set, &format!("Successful{verb}"), format!("{action} successful"));
+        }
     }
 }

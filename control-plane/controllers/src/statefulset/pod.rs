@@ -63,17 +63,20 @@ pub(super) fn pod(set: &StatefulSet, template: &PodTemplateSpec, ordinal: i32, r
     spec.hostname = Some(name);
     spec.subdomain = set.spec.service_name.clone().filter(|s| !s.is_empty());
     let volumes = spec.volumes.get_or_insert_default();
-    for template in templates(set) {
+    for template in templates(set).iter().rev() {
         let volume_name = refs::name(template).to_owned();
         volumes.retain(|v| v.name != volume_name);
-        volumes.push(Volume {
-            name: volume_name,
-            persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
-                claim_name: claim_name(set, template, ordinal),
-                read_only: None,
-            }),
-            ..Volume::default()
-        });
+        volumes.insert(
+            0,
+            Volume {
+                name: volume_name,
+                persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
+                    claim_name: claim_name(set, template, ordinal),
+                    read_only: None,
+                }),
+                ..Volume::default()
+            },
+        );
     }
     if volumes.is_empty() {
         spec.volumes = None;

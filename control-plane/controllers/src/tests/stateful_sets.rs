@@ -96,6 +96,19 @@ async fn a_pending_pod_that_is_wanted_again_no_longer_owns_its_claim() {
     assert!(client::refs::controller_of(&claim.metadata).is_none());
 }
 
+#[tokio::test(start_paused = true)]
+async fn claims_come_first_among_the_volumes_and_a_restored_label_is_reported() {
+    let cluster = Cluster::start().await;
+    let mut spec = db(1, json!([]));
+    spec["template"]["spec"]["volumes"] = json!([{"name": "cache", "emptyDir": {}}]);
+    cluster.add::<StatefulSet>("db", spec).await;
+    let pod = cluster.wait("the pod", async |c| c.pods().await.pop()).await;
+    assert_eq!(pod.spec.unwrap().volumes.unwrap()[0].name, "data");
+    let unlabel = json!({"metadata": {"labels": {"statefulset.kubernetes.io/pod-name": null}}});
+    cluster.api::<Pod>().merge("db-0", &unlabel).await.unwrap();
+    cluster.wait("the event", async |c| c.messages("SuccessfulUpdate").await.pop()).await;
+}
+
 impl Cluster {
     async fn create_db(&self) {
         self.create::<StatefulSet>(json!({
