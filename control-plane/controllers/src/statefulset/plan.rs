@@ -80,6 +80,8 @@ struct Draft<'a> {
     in_order: bool,
     min_ready: i32,
     now: Timestamp,
+    /// The number of pods that the plan deletes to update them.
+    replaced: i32,
     plan: Plan,
 }
 
@@ -96,6 +98,7 @@ impl<'a> Draft<'a> {
             in_order: spec.pod_management_policy.as_deref() != Some("Parallel"),
             min_ready: spec.min_ready_seconds.unwrap_or(0),
             now,
+            replaced: 0,
             plan: Plan::default(),
         }
     }
@@ -168,6 +171,8 @@ impl<'a> Draft<'a> {
             return;
         }
         let mut allowed = self.unavailable_max();
+        // By default, only higher ordinals hold up a pod's update. A larger limit covers all ordinals.
+        let mut spare = if allowed > 1 { allowed - self.unavailable() } else { allowed };
         let from = range(self.set).start.saturating_add(self.partition());
         let updated = from..range(self.set).end;
         let mut above = updated.end;
@@ -179,12 +184,24 @@ impl<'a> Draft<'a> {
                 return;
             }
             let is_ending = refs::is_terminating(&**pod);
-            let is_old = revision(pod) != self.update && !is_ending;
-            if is_old {
+            let is_available = !is_ending && self.is_available(pod);
+            let goes = revision(pod) != self.update && !is_ending && (spare > 0 || !is_available);
+            if goes {
                 self.plan.delete.push(pod.clone());
+                self.replaced += 1;
+                spare -= i32::from(is_available);
             }
-            allowed -= i32::from(is_old || is_ending || !self.is_available(pod));
+            allowed -= i32::from(goes || !is_available);
         }
+    }
+
+    /// Counts the desired ordinals that have no available pod.
+    fn unavailable(&self) -> i32 {
+        let range = range(self.set);
+        let available = self.by_ordinal.iter().filter(|(ordinal, pod)| {
+            range.contains(ordinal) && !refs::is_terminating(&***pod) && self.is_available(pod)
+        });
+        number(range.len() - available.count())
     }
 
     fn is_on_delete(&self) -> bool {
@@ -206,16 +223,23 @@ impl<'a> Draft<'a> {
             Some(IntOrString::Int(n)) => n,
             Some(IntOrString::String(text)) => {
                 let percent = text.strip_suffix('%').and_then(|p| p.parse::<usize>().ok()).unwrap_or(0);
-                number(percent.saturating_mul(replicas).div_ceil(100))
+                number(percent.saturating_mul(replicas) / 100)
             }
         };
         count.max(1)
     }
 
     /// Returns the revision for a new pod with this ordinal. In a rolling update, ordinals below the
-    /// partition get the current revision. All other pods get the update revision.
+    /// partition get the current revision. Without `rollingUpdate`, so do those that the update has not
+    /// reached. All other pods get the update revision.
     fn revision_for(&self, ordinal: i32) -> String {
-        let below = ordinal < range(self.set).start.saturating_add(self.partition());
+        let strategy = self.set.spec.update_strategy.as_ref();
+        let partition = if strategy.is_some_and(|s| s.rolling_update.is_none()) {
+            self.set.status.as_ref().and_then(|status| status.current_replicas).unwrap_or(0)
+        } else {
+            self.partition()
+        };
+        let below = ordinal < range(self.set).start.saturating_add(partition);
         if below && !self.is_on_delete() { self.current.clone() } else { self.update.to_owned() }
     }
 
@@ -235,7 +259,7 @@ impl<'a> Draft<'a> {
             replicas,
             ready_replicas: nonzero(ready),
             available_replicas: Some(count(&|p| self.is_available(p))),
-            current_replicas: nonzero(count(&|p| here(p) && revision(p) == current)),
+            current_replicas: nonzero(count(&|p| here(p) && revision(p) == current) - self.replaced),
             updated_replicas: nonzero(updated),
             current_revision: Some(current.clone()),
             update_revision: Some(self.update.to_owned()),
@@ -371,5 +395,27 @@ mod tests {
         let late =
             set(i32::MAX, json!({"podManagementPolicy": "Parallel", "ordinals": {"start": i32::MAX - 1}}));
         assert_eq!(check(&late, ""), format!("+{}n", i32::MAX - 1));
+    }
+
+    #[test]
+    fn max_unavailable_is_rounded_down_and_covers_all_ordinals() {
+        for (limit, text, expect) in [
+            (json!("30%"), "0or 1or 2or 3or", "-3"),
+            (json!(2), "0or 1or 2or 3or", "-3 -2"),
+            (json!(2), "0np 1or 2or 3or", "-3"),
+            (json!(2), "0op 1op 2or 3or", "-1 -0"),
+        ] {
+            let strategy = json!({"rollingUpdate": {"maxUnavailable": limit}});
+            let parallel = set(4, json!({"podManagementPolicy": "Parallel", "updateStrategy": strategy}));
+            assert_eq!(check(&parallel, text), expect, "{limit} {text}");
+        }
+    }
+
+    #[test]
+    fn without_a_partition_a_lost_pod_keeps_its_revision_until_its_turn() {
+        let mut bare = set(3, json!({"updateStrategy": {"type": "RollingUpdate"}}));
+        bare.status = Some(plan(&bare, &pods("0or 1or 2or"), "new", Timestamp::UNIX_EPOCH).status);
+        assert_eq!(check(&bare, "0or 1or"), "+2n");
+        assert_eq!(check(&bare, "1or 2np"), "+0o");
     }
 }
