@@ -84,12 +84,20 @@ pub(super) fn tolerations(set: &DaemonSet) -> Vec<Toleration> {
     let host_network = spec.and_then(|s| s.host_network) == Some(true);
     let extra = host_network.then_some((NETWORK_UNAVAILABLE, "NoSchedule"));
     for (key, effect) in TOLERATED.into_iter().chain(extra) {
-        all.push(Toleration {
+        let unlimited = Toleration {
             key: Some(key.to_owned()),
             operator: Some("Exists".to_owned()),
             effect: Some(effect.to_owned()),
             ..Toleration::default()
-        });
+        };
+        // The first matching toleration decides when a pod is evicted, so a time limit must not precede.
+        let is_same = |t: &Toleration| {
+            (&t.key, &t.operator, &t.effect) == (&unlimited.key, &unlimited.operator, &unlimited.effect)
+        };
+        if !all.iter().any(is_same) {
+            all.push(unlimited.clone());
+        }
+        all.iter_mut().filter(|t| is_same(t)).for_each(|t| t.toleration_seconds = None);
     }
     all
 }
@@ -429,5 +437,14 @@ mod tests {
             let (create, delete) = check(strategy, &[node("a", "linux", taint)], &pods);
             assert_eq!((create.concat().as_str(), delete.concat().as_str()), expected, "case {at}");
         }
+    }
+
+    #[test]
+    fn a_default_toleration_replaces_one_with_a_time_limit() {
+        let mut limited = set(json!(null));
+        let defaults = tolerations(&limited);
+        let own = Toleration { toleration_seconds: Some(300), ..defaults[0].clone() };
+        limited.spec.template.spec.as_mut().unwrap().tolerations = Some(vec![own]);
+        assert_eq!(tolerations(&limited), defaults);
     }
 }
