@@ -6,6 +6,13 @@ use retry::Policy;
 
 /// Maximum pods created or deleted in one reconcile of an owner. Matches upstream's burst.
 pub const BURST_PODS: usize = 500;
+/// Like [`BURST_PODS`], for a DaemonSet. It is lower because every pod pulls its image onto another node.
+pub const BURST_DAEMON_PODS: usize = 250;
+
+/// Backoff between deletions of a DaemonSet's failed pods on one node. Matches upstream.
+pub const FAILED_DAEMON_BACKOFF: Policy = Policy::exact(Duration::from_secs(1), Duration::from_secs(900));
+/// Time without a failure after which that backoff is reset.
+pub const FAILED_DAEMON_WINDOW: Duration = Duration::from_secs(1800);
 
 /// How long a rejected pod counts toward its ReplicaSet's backoff. Matches the reset of the restart backoff.
 pub const REJECTED_PODS_WINDOW: Duration = Duration::from_secs(600);

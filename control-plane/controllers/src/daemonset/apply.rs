@@ -1,5 +1,7 @@
 //! Applies a DaemonSet plan: revisions, pods and status.
 
+use std::time::Duration;
+
 use client::{Error, ObjectKey, clock, driver::After, refs};
 use k8s_openapi::api::{
     apps::v1::{ControllerRevision, DaemonSet},
@@ -17,7 +19,7 @@ use crate::{
     claim::{self, Claimant},
     history,
     podcontrol::from_template,
-    pods::{number, recheck},
+    pods::{number, phase, recheck},
     writes::if_found,
 };
 
@@ -36,19 +38,49 @@ impl Controller {
         }
         let PlanInputs { nodes, pods, rest, live } = self.examine(key, set, &hash);
         let pods = Claimant::new(set, &spec.selector).claim_among(&self.client, pods).await?;
-        let plan = plan::plan(set, &nodes, &pods, rest, &hash, clock::now());
+        let mut plan = plan::plan(set, &nodes, &pods, rest, &hash, clock::now());
         if set.status.as_ref() != Some(&plan.status) {
             self.client
                 .update_status(&DaemonSet { status: Some(plan.status.clone()), ..set.clone() })
                 .await?;
         }
-        self.control.delete(set, &plan.delete).await?;
+        let backoff = self.release_ended(key, set, &mut plan);
+        // A pod that cannot be deleted must not keep other nodes from getting theirs.
+        let deleted = self.control.delete(set, &plan.delete).await;
         self.control.create(set, plan.create.len(), &|at| new_pod(set, &plan.create[at], &hash)).await?;
+        deleted?;
         // Unlike a StatefulSet's limit, this one includes the old revisions that still have pods.
         let in_use = history.older.iter().filter(|revision| live.contains(history::hash(revision))).count();
         let limit = spec.revision_history_limit.map(|limit| limit.saturating_sub(number(in_use)).max(0));
         history::prune(&self.client, &history, &live, limit).await?;
-        Ok(recheck(&pods, spec.min_ready_seconds.unwrap_or(0)))
+        let after = recheck(&pods, spec.min_ready_seconds.unwrap_or(0));
+        Ok(match (after, backoff) {
+            (After::Delay(delay), Some(backoff)) => After::Delay(delay.min(backoff)),
+            (_, Some(backoff)) => After::Delay(backoff),
+            (after, None) => after,
+        })
+    }
+
+    /// Adds the terminated pods that may be replaced now to the deletions. Returns the delay until the next.
+    fn release_ended(&self, key: &ObjectKey, set: &DaemonSet, plan: &mut plan::Plan) -> Option<Duration> {
+        let (mut waits, recorder) = (Vec::new(), &self.control.recorder);
+        for pod in std::mem::take(&mut plan.ended) {
+            let node = plan::node_of(&pod);
+            let message = format!("Deleting terminated daemon pod {} on node {node}", refs::name(&*pod));
+            if phase(&pod) == "Failed" {
+                let wait =
+                    self.surveys.lock().get_mut(key).and_then(|survey| survey.back_off(node, clock::now()));
+                if let Some(wait) = wait {
+                    waits.push(wait);
+                    continue;
+                }
+                recorder.warning(set, "FailedDaemonPod", message);
+            } else {
+                recorder.normal(set, "SucceededDaemonPod", message);
+            }
+            plan.delete.push(pod);
+        }
+        waits.into_iter().min()
     }
 
     /// Moves the pods of a duplicate of the current revision to `hash`. The duplicate is deleted only once the

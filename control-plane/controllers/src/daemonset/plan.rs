@@ -36,6 +36,8 @@ pub(super) struct Plan {
     /// Nodes that need a pod.
     pub(super) create: Vec<String>,
     pub(super) delete: Vec<Arc<Pod>>,
+    /// Terminated pods on eligible nodes. They are deleted subject to their node's backoff.
+    pub(super) ended: Vec<Arc<Pod>>,
     pub(super) status: DaemonSetStatus,
 }
 
@@ -158,16 +160,20 @@ pub(super) fn plan(
     let is_new = |p: &Pod| is_current(set, hash, p);
     let surges = update_bounds(set, 1).is_some_and(|(_, surge)| surge > 0);
     for node in nodes {
-        let own = by_node.remove(refs::name(&**node)).unwrap_or_default();
+        let mut own = by_node.remove(refs::name(&**node)).unwrap_or_default();
         let Fit { may_stay, may_run } = fits(set, &tolerations, node);
-        let (ended, mut own): (Vec<_>, Vec<_>) = own.into_iter().partition(|p| pods::is_terminal(p));
-        // Terminated pods are deleted, and replaced once they are gone.
-        let replaced_later = !ended.is_empty();
-        plan.delete.extend(ended.into_iter().filter(|p| !refs::is_terminating(&**p)));
         own.sort_by_key(|p| {
             (pods::node_name(p).is_empty(), p.metadata.creation_timestamp.clone(), p.metadata.name.clone())
         });
         counts.count_node(may_run, &own, min_ready, now, is_new);
+        let (ended, mut own): (Vec<_>, Vec<_>) = own.into_iter().partition(|p| pods::is_terminal(p));
+        // Terminated pods are deleted, and replaced once they are gone.
+        let replaced_later = !ended.is_empty();
+        if may_stay {
+            plan.ended.extend(ended)
+        } else {
+            plan.delete.extend(ended)
+        }
         // Without surge, a node never has two pods, even if one of them is terminating.
         let has_room = surges || own.is_empty();
         own.retain(|p| !refs::is_terminating(&**p));
@@ -200,8 +206,8 @@ pub(super) fn plan(
     let lost = by_node.into_values().flatten();
     plan.delete.extend(lost.filter(|p| pods::node_name(p).is_empty() && !refs::is_terminating(&**p)));
     update(set, rollout, &counts, min_ready, now, &mut plan);
-    plan.create.truncate(limits::BURST_PODS);
-    plan.delete.truncate(limits::BURST_PODS);
+    plan.create.truncate(limits::BURST_DAEMON_PODS);
+    plan.delete.truncate(limits::BURST_DAEMON_PODS);
     plan.status = counts.status(set);
     plan
 }
@@ -289,7 +295,7 @@ impl Counts {
         now: Timestamp,
         is_new: impl Fn(&Pod) -> bool,
     ) {
-        let serves = own.iter().any(|p| !refs::is_terminating(&**p) && pods::is_available(p, min_ready, now));
+        let serves = own.iter().any(|p| pods::is_active(p) && pods::is_available(p, min_ready, now));
         if !may_run {
             self.misscheduled += usize::from(!own.is_empty());
             self.serving_misscheduled += usize::from(serves);
@@ -446,5 +452,14 @@ mod tests {
         let own = Toleration { toleration_seconds: Some(300), ..defaults[0].clone() };
         limited.spec.template.spec.as_mut().unwrap().tolerations = Some(vec![own]);
         assert_eq!(tolerations(&limited), defaults);
+    }
+
+    #[test]
+    fn a_failed_pod_counts_as_scheduled_until_it_is_deleted() {
+        let mut failed = pod("1", "a", "new", false);
+        Arc::make_mut(&mut failed).status.as_mut().unwrap().phase = Some("Failed".to_owned());
+        let (nodes, rest) = ([node("a", "linux", None)], SettledCounts::default());
+        let plan = plan(&set(json!(null)), &nodes, &[failed], rest, "new", Timestamp::MAX);
+        assert_eq!((plan.status.current_number_scheduled, plan.ended.len(), plan.create.len()), (1, 1, 0));
     }
 }

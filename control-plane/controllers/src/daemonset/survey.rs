@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use client::{labels, refs};
@@ -26,6 +27,8 @@ pub(super) struct Survey {
     settled: BTreeMap<String, BTreeSet<String>>,
     /// Nodes to examine in the next reconcile.
     open: BTreeSet<String>,
+    /// The number of recently deleted failed pods and the time of the last deletion, by node.
+    failures: BTreeMap<String, (u32, Timestamp)>,
 }
 
 /// The nodes and pods from which a DaemonSet reconcile is planned.
@@ -47,7 +50,7 @@ pub(super) type Observed = (Option<Arc<Node>>, Vec<Arc<Pod>>);
 impl Survey {
     /// Creates the initial state, in which the next reconcile must examine all `nodes`.
     pub(super) fn new(set: &DaemonSet, hash: &str, nodes: BTreeSet<String>) -> Self {
-        Self { basis: basis(set, hash), settled: BTreeMap::new(), open: nodes }
+        Self { basis: basis(set, hash), settled: BTreeMap::new(), open: nodes, failures: BTreeMap::new() }
     }
 
     /// Returns whether this state was built for the DaemonSet's current UID, generation and revision.
@@ -64,6 +67,20 @@ impl Survey {
         self.open.insert(node.to_owned());
     }
 
+    /// Returns how long a failed pod must stay, so that a node that rejects pods does not cause a flood of
+    /// replacements. If it may be deleted now, extends the node's backoff and returns `None`.
+    pub(super) fn back_off(&mut self, node: &str, now: Timestamp) -> Option<Duration> {
+        let (count, last) = self.failures.get(node).copied().unwrap_or((0, now));
+        let wait = limits::FAILED_DAEMON_BACKOFF
+            .delay(count)
+            .saturating_sub(now.duration_since(last).unsigned_abs());
+        if count > 0 && !wait.is_zero() {
+            return Some(wait);
+        }
+        self.failures.insert(node.to_owned(), (count.saturating_add(1), now));
+        None
+    }
+
     /// Examines the nodes that are marked for examination (`open`), and as many nodes with outdated pods as
     /// the next update step allows. Nodes that the plan may act on stay marked, so that they are examined
     /// again after the writes.
@@ -73,6 +90,8 @@ impl Survey {
         now: Timestamp,
         observe: impl Fn(&str) -> Observed,
     ) -> PlanInputs {
+        self.failures
+            .retain(|_, (_, last)| now.duration_since(*last).unsigned_abs() < limits::FAILED_DAEMON_WINDOW);
         let (tolerations, mut open) = (plan::tolerations(set), BTreeMap::new());
         for name in std::mem::take(&mut self.open) {
             let (node, own) = observe(&name);
@@ -91,7 +110,7 @@ impl Survey {
         let next = plan::update_bounds(set, nodes).map_or(0, |(unavailable, surge)| unavailable.max(surge));
         let outdated =
             self.settled.iter().filter(|(hash, _)| **hash != self.basis.2).flat_map(|(_, nodes)| nodes);
-        let outdated: Vec<String> = outdated.take(next.min(limits::BURST_PODS)).cloned().collect();
+        let outdated: Vec<String> = outdated.take(next.min(limits::BURST_DAEMON_PODS)).cloned().collect();
         for name in outdated {
             self.reopen(&name);
             let observed = observe(&name);
@@ -181,6 +200,19 @@ mod tests {
                 status = Some(plan.status);
             }
             assert_eq!(status.unwrap().updated_number_scheduled, Some(50));
+        }
+    }
+
+    #[test]
+    fn deletions_of_failed_pods_back_off_on_each_node() {
+        let set = DaemonSet::default();
+        let mut survey = Survey::new(&set, "new", BTreeSet::new());
+        let steps =
+            [("a", 0, 0), ("a", 0, 1), ("b", 0, 0), ("a", 1, 0), ("a", 1, 2), ("a", 2000, 0), ("a", 2000, 1)];
+        for (node, now_s, wait_s) in steps {
+            let now = Timestamp::from_second(now_s).unwrap();
+            survey.examine(&set, now, |_| (None, Vec::new()));
+            assert_eq!(survey.back_off(node, now).unwrap_or_default().as_secs(), wait_s, "{node} at {now_s}");
         }
     }
 }
