@@ -1,7 +1,8 @@
 //! Computes a Job's backoff after pod failures. Performs no I/O.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
+use client::refs;
 use jiff::Timestamp;
 use retry::Policy;
 
@@ -16,16 +17,45 @@ pub(super) fn remaining_s(failures: i32, last: i64, now: Timestamp) -> i64 {
     last.saturating_add_unsigned(BACKOFF.delay(failures).as_secs()).saturating_sub(now.as_second()).max(0)
 }
 
-/// Returns the remaining backoff in seconds, counting the failures since the last success.
-pub(super) fn remaining_s_after<'a>(
-    succeeded: impl Iterator<Item = &'a Pod>,
-    failed: impl Iterator<Item = &'a Pod>,
-    now: Timestamp,
-) -> i64 {
-    let last_success = succeeded.map(end_of).max();
-    let since: Vec<i64> = failed.map(end_of).filter(|at| last_success.is_none_or(|s| *at > s)).collect();
-    let Some(last) = since.iter().max() else { return 0 };
-    remaining_s(i32::try_from(since.len()).unwrap_or(i32::MAX), *last, now)
+/// The number of failures at which the backoff reaches its maximum.
+const FAILURES_MAX: usize = 7;
+
+/// A Job's pod failures since its last success. They are remembered, because a deleted pod disappears as soon
+/// as it is counted.
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    last_success: Option<i64>,
+    /// The finish times and UIDs of the latest failed pods.
+    latest: BTreeSet<(i64, String)>,
+}
+
+impl Failures {
+    /// Adds finished pods. A pod may be passed repeatedly.
+    pub(super) fn observe<'a>(
+        &mut self,
+        succeeded: impl Iterator<Item = &'a Pod>,
+        failed: impl Iterator<Item = &'a Pod>,
+    ) {
+        self.last_success = self.last_success.max(succeeded.map(end_of).max());
+        for pod in failed {
+            if !self.latest.iter().any(|(_, uid)| uid == refs::uid(pod)) {
+                self.latest.insert((end_of(pod), refs::uid(pod).to_owned()));
+            }
+            if self.latest.len() > FAILURES_MAX {
+                self.latest.pop_first();
+            }
+        }
+        self.latest.retain(|(end, _)| Some(*end) > self.last_success);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.latest.is_empty()
+    }
+
+    /// Returns the remaining backoff in seconds.
+    pub(super) fn remaining_s(&self, now: Timestamp) -> i64 {
+        self.latest.last().map_or(0, |(last, _)| remaining_s(pods::number(self.latest.len()), *last, now))
+    }
 }
 
 /// Returns a pod's finish time in Unix seconds: when its last container exited, or else when it became
@@ -64,8 +94,10 @@ mod tests {
 
     #[test]
     fn the_wait_doubles_with_each_failure_since_the_last_success() {
-        let at = |second: i64| {
-            pod(json!({"metadata": {"creationTimestamp": Timestamp::from_second(second).unwrap()}}))
+        let at = |(uid, second): (usize, &i64)| {
+            pod(
+                json!({"metadata": {"uid": uid.to_string(), "creationTimestamp": Timestamp::from_second(*second).unwrap()}}),
+            )
         };
         let now = Timestamp::from_second(1000).unwrap();
         let cases: [(&[i64], &[i64], i64); 6] = [
@@ -78,8 +110,10 @@ mod tests {
         ];
         for (succeeded, failed, expect) in cases {
             let (succeeded, failed): (Vec<_>, Vec<_>) =
-                (succeeded.iter().map(|s| at(*s)).collect(), failed.iter().map(|s| at(*s)).collect());
-            assert_eq!(remaining_s_after(succeeded.iter(), failed.iter(), now), expect, "{failed:?}");
+                (succeeded.iter().enumerate().map(at).collect(), failed.iter().enumerate().map(at).collect());
+            let mut failures = Failures::default();
+            failures.observe(succeeded.iter(), failed.iter());
+            assert_eq!(failures.remaining_s(now), expect, "{failed:?}");
         }
     }
 

@@ -25,6 +25,8 @@ mod scale;
 mod tests;
 mod tracking;
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Permissions, Queue, Written, clock,
@@ -33,7 +35,9 @@ use client::{
     labels, refs,
 };
 use k8s_openapi::api::batch::v1::Job;
+use parking_lot::Mutex;
 
+use self::backoff::Failures;
 use crate::{
     Options,
     catalog::READ,
@@ -53,6 +57,8 @@ struct Controller {
     /// Status updates and finalizer removals that the caches must reflect before the next reconcile.
     written: Written,
     released: Written,
+    /// The UID and the recent pod failures of each Job that has any.
+    failures: Mutex<BTreeMap<ObjectKey, (String, Failures)>>,
 }
 
 pub(crate) fn permissions() -> Permissions {
@@ -79,6 +85,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         control,
         written: Written::default(),
         released: Written::default(),
+        failures: Mutex::default(),
     };
     controller
         .pods
@@ -120,6 +127,7 @@ impl Reconcile for Controller {
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(job) = self.jobs.get(key) else {
             self.control.expectations.forget(key);
+            self.failures.lock().remove(key);
             self.release_abandoned(key, None).await?;
             self.written.forget(key);
             self.released.forget(key);
@@ -141,7 +149,12 @@ impl Reconcile for Controller {
         } else {
             claim::owned(&self.pods, &*job)
         };
-        let plan = plan::plan(&job, &pods, clock::now());
+        let known = self.failures.lock().remove(key).filter(|(uid, _)| uid == refs::uid(&*job));
+        let mut plan = plan::plan(&job, &pods, known.unwrap_or_default().1, clock::now());
+        if !plan.failures.is_empty() {
+            let failures = (refs::uid(&*job).to_owned(), std::mem::take(&mut plan.failures));
+            self.failures.lock().insert(key.clone(), failures);
+        }
         self.apply(&job, plan).await
     }
 }

@@ -11,8 +11,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 
 use super::{
+    backoff::Failures,
     policy::{self, Failure},
-    scale::scale,
+    scale::{note_finished, scale},
     tracking::{self, JobSnapshot},
 };
 use crate::pods::{Pod, is_ready, number, phase};
@@ -38,6 +39,8 @@ pub(super) struct Plan {
     /// The Job's TTL has expired.
     pub(super) expire: bool,
     pub(super) recheck: Option<Duration>,
+    /// The failures to pass to the next plan.
+    pub(super) failures: Failures,
     /// Events to record, as (type, reason, message).
     pub(super) events: Vec<(EventType, String, String)>,
 }
@@ -88,7 +91,7 @@ pub(super) fn is_ours(job: &Job) -> bool {
 }
 
 /// Decides the next step.
-pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
+pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], failures: Failures, now: Timestamp) -> Plan {
     let mut plan = Plan { status: job.status.clone().unwrap_or_default(), ..Plan::default() };
     let Some(spec) = &job.spec else { return plan };
     if is_foreign(job) || finished_at(job).is_some() {
@@ -99,6 +102,8 @@ pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
         return plan;
     }
     let seen = JobSnapshot::new(spec, pods, &mut plan.status);
+    plan.failures = failures;
+    note_finished(&seen, &mut plan.failures);
     let suspended = spec.suspend == Some(true);
     if !suspended {
         plan.status.start_time.get_or_insert_with(|| whole_seconds(now));

@@ -37,7 +37,7 @@ pub(super) fn scale(
         return;
     }
     if spec.backoff_limit_per_index.is_none() {
-        let wait = wait_for_all(seen, now);
+        let wait = plan.failures.remaining_s(now);
         if wait > 0 {
             plan.requeue_after(wait);
             return;
@@ -93,7 +93,8 @@ fn pods_to_delete(spec: &JobSpec, active: &[Arc<Pod>], at_least: i32) -> Vec<Arc
     going
 }
 
-fn wait_for_all(seen: &JobSnapshot<'_>, now: Timestamp) -> i64 {
+/// Records the finished pods for the Job's backoff.
+pub(super) fn note_finished(seen: &JobSnapshot<'_>, failures: &mut backoff::Failures) {
     let all = || seen.pods.iter().map(|p| &**p);
     let succeeded = all().filter(|p| phase(p) == "Succeeded");
     // Surplus pods lose their finalizer before deletion, and do not count as failures.
@@ -101,7 +102,7 @@ fn wait_for_all(seen: &JobSnapshot<'_>, now: Timestamp) -> i64 {
         tracking::has_failed(seen.spec, p)
             && (tracking::is_tracked(p) || p.metadata.deletion_timestamp.is_none())
     });
-    backoff::remaining_s_after(succeeded, failed, now)
+    failures.observe(succeeded, failed);
 }
 
 /// Returns the first `count` indexes that are neither finished nor in progress.

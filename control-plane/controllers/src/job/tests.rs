@@ -7,6 +7,7 @@ use k8s_openapi::api::batch::v1::Job;
 use serde_json::{Value, json};
 
 use super::{
+    backoff::Failures,
     indexes,
     plan::{NewPod, Plan, plan},
     tracking,
@@ -61,7 +62,7 @@ fn pod(name: usize, text: &str) -> Arc<Pod> {
 fn run(job: &Job, pods: &[&str], second: i64) -> Plan {
     let pods: Vec<Arc<Pod>> = pods.iter().enumerate().map(|(name, text)| pod(name, text)).collect();
     let base: Timestamp = "2026-01-01T00:00:00Z".parse().unwrap();
-    plan(job, &pods, Timestamp::from_second(base.as_second() + second).unwrap())
+    plan(job, &pods, Failures::default(), Timestamp::from_second(base.as_second() + second).unwrap())
 }
 
 /// Conditions that are true, with their reasons.
@@ -111,7 +112,12 @@ fn extreme_counts_in_a_status_do_not_overflow() {
     let pod =
         json!({"metadata": {}, "status": {"phase": "Running", "containerStatuses": [container, container]}});
     let restarted = job(json!({"template": {"spec": {"restartPolicy": "OnFailure"}}}), json!({}));
-    let planned = plan(&restarted, &[Arc::new(serde_json::from_value(pod).unwrap())], Timestamp::UNIX_EPOCH);
+    let planned = plan(
+        &restarted,
+        &[Arc::new(serde_json::from_value(pod).unwrap())],
+        Failures::default(),
+        Timestamp::UNIX_EPOCH,
+    );
     assert_eq!(conditions(&planned)[0], "FailureTarget BackoffLimitExceeded");
 }
 
@@ -252,4 +258,12 @@ fn a_deleted_job_releases_all_its_pods() {
     ending.metadata.deletion_timestamp = Some(client::clock::time());
     let plan = run(&ending, &["R"], 0);
     assert_eq!((plan.release.len(), plan.create.len(), plan.stop.len()), (1, 0, 0));
+}
+
+#[test]
+fn the_backoff_outlasts_a_deleted_pod() {
+    let spec = json!({"completions": 1});
+    let first = run(&job(spec.clone(), json!({})), &["D"], 1);
+    let second = plan(&after(&spec, &first), &[], first.failures, "2026-01-01T00:00:02Z".parse().unwrap());
+    assert_eq!((second.create.len(), second.recheck), (0, Some(Duration::from_secs(8))));
 }
