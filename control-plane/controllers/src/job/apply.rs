@@ -18,7 +18,6 @@ use super::{
 use crate::{limits, podcontrol::from_template, pods::Pod};
 
 /// The legacy and current labels that link a pod to its Job.
-const UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 const NAME_LABELS: [&str; 2] = ["job-name", "batch.kubernetes.io/job-name"];
 /// The length to which the API server truncates `generateName`.
 const GENERATED_PREFIX_MAX: usize = 58;
@@ -26,7 +25,11 @@ const GENERATED_PREFIX_MAX: usize = 58;
 impl Controller {
     pub(super) async fn apply(&self, job: &Job, mut plan: Plan) -> Result<After, Error> {
         if plan.expire {
-            self.client.delete_seen_with(job, DeleteParams::foreground()).await?;
+            // The cache may not show yet that the TTL was extended.
+            let live = self.client.namespaced::<Job>(refs::namespace(job)).get_opt(refs::name(job)).await?;
+            if live.is_some_and(|live| live.metadata.generation == job.metadata.generation) {
+                self.client.delete_seen_with(job, DeleteParams::foreground()).await?;
+            }
             return Ok(After::Change);
         }
         let key = ObjectKey::of(&job.metadata);
@@ -44,8 +47,9 @@ impl Controller {
         for (kind, reason, message) in &plan.events {
             self.recorder.event(&refs::object_reference(job), *kind, reason, message);
         }
-        self.release(&key, &plan.release).await?;
+        let released = self.release(&key, &plan.release).await;
         self.control.delete(job, &plan.stop).await?;
+        released?;
         scaled?;
         Ok(plan.recheck.map_or(After::Change, After::Delay))
     }
@@ -139,15 +143,11 @@ pub(super) fn job_of_orphan(pod: &Pod) -> Option<ObjectKey> {
 
 fn new_pod(job: &Job, spec: &JobSpec, new: &NewPod) -> KubePod {
     let mut pod = from_template(job, &spec.template);
-    pod.metadata.finalizers.get_or_insert_default().push(tracking::FINALIZER.to_owned());
-    let labels = pod.metadata.labels.get_or_insert_default();
-    for (keys, value) in [(UID_LABELS, refs::uid(job)), (NAME_LABELS, refs::name(job))] {
-        for key in keys {
-            labels.entry(key.to_owned()).or_insert_with(|| value.to_owned());
-        }
-    }
+    let finalizers = pod.metadata.finalizers.get_or_insert_default();
+    finalizers.retain(|finalizer| finalizer != tracking::FINALIZER);
+    finalizers.push(tracking::FINALIZER.to_owned());
     if let Some(index) = new.index.filter(|_| is_indexed(spec)) {
-        labels.insert(indexes::INDEX.to_owned(), index.to_string());
+        pod.metadata.labels.get_or_insert_default().insert(indexes::INDEX.to_owned(), index.to_string());
         number(&mut pod, job, index);
     }
     if let Some((counted, ignored)) = new.failures {

@@ -141,7 +141,7 @@ impl Reconcile for Controller {
             return Ok(After::Delay(limits::EXPECTATION_RECHECK));
         }
         let selector = job.spec.as_ref().and_then(|s| s.selector.as_ref());
-        let Some(selector) = selector.filter(|s| !labels::is_empty(s)) else { return Ok(After::Change) };
+        let Some(selector) = selector else { return Ok(After::Change) };
         let pods = if plan::is_ours(&job) {
             let claimant =
                 Claimant { finalizer: Some(tracking::FINALIZER), ..Claimant::new(&*job, selector) };

@@ -112,7 +112,9 @@ pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], failures: Failures, now: Timest
     let mut verdict = verdict(spec, &seen, now, &mut plan);
     if verdict.is_some() {
         plan.stop.clone_from(&seen.active);
-    } else if !refs::is_terminating(job) {
+    } else if refs::is_terminating(job) {
+        verdict = completed(&seen, &plan);
+    } else {
         scale(&seen, &replaceable, now, &mut plan);
         verdict = completed(&seen, &plan);
         if verdict.is_none() {
@@ -147,12 +149,13 @@ fn count(
     plan.status.terminating = Some(seen.terminating + leaving);
 }
 
+/// Returns when the Job finished. If the condition has no time, the Job never expires.
 fn finished_at(job: &Job) -> Option<Timestamp> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
     let end = conditions
         .iter()
         .find(|c| matches!(c.type_.as_str(), "Complete" | "Failed") && c.status == "True")?;
-    Some(end.last_transition_time.as_ref().map_or(Timestamp::UNIX_EPOCH, |t| t.0))
+    Some(end.last_transition_time.as_ref().map_or(Timestamp::MAX, |t| t.0))
 }
 
 fn expire(job: &Job, spec: &JobSpec, now: Timestamp, plan: &mut Plan) {
@@ -277,6 +280,9 @@ fn note_suspension(suspended: bool, now: Timestamp, plan: &mut Plan) {
         (true, false) => ("False", "JobResumed", "Job resumed", "Resumed"),
         (true, true) | (false, false) => return,
     };
+    if !suspended {
+        plan.status.start_time = Some(whole_seconds(now));
+    }
     set(&mut plan.status, "Suspended", value, reason, message, now);
     plan.report(Normal, event, message);
 }

@@ -81,7 +81,8 @@ fn pods_to_delete(spec: &JobSpec, active: &[Arc<Pod>], at_least: i32) -> Vec<Arc
     sorted.sort_by_key(|p| {
         let bound = !pods::node_name(p).is_empty();
         // Pods without the Job's tracking finalizer are deleted first.
-        (!tracking::is_tracked(p), !bound, phase(p) != "Running", !pods::is_ready(p))
+        let state = (!tracking::is_tracked(p), !bound, phase(p) != "Running", !pods::is_ready(p));
+        (state, pods::ready_since(p), pods::restarts_max(p), p.metadata.creation_timestamp.clone())
     });
     let (completions, mut taken) = (spec.completions.unwrap_or(0), BTreeSet::new());
     let mut is_odd =

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use jiff::Timestamp;
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::{api::batch::v1::Job, apimachinery::pkg::apis::meta::v1::Time};
 use serde_json::{Value, json};
 
 use super::{
@@ -266,4 +266,36 @@ fn the_backoff_outlasts_a_deleted_pod() {
     let first = run(&job(spec.clone(), json!({})), &["D"], 1);
     let second = plan(&after(&spec, &first), &[], first.failures, "2026-01-01T00:00:02Z".parse().unwrap());
     assert_eq!((second.create.len(), second.recheck), (0, Some(Duration::from_secs(8))));
+}
+
+#[test]
+fn lower_parallelism_stops_the_newest_pod() {
+    let (mut newer, older) = (pod(0, "R"), pod(1, "R"));
+    Arc::make_mut(&mut newer).metadata.creation_timestamp = Some(Time(Timestamp::MAX));
+    let shrunk = job(json!({"parallelism": 1}), json!({}));
+    assert_eq!(
+        plan(&shrunk, &[newer.clone(), older], Failures::default(), Timestamp::UNIX_EPOCH).surplus,
+        [newer]
+    );
+}
+
+#[test]
+fn a_job_without_a_finish_time_never_expires() {
+    let status = json!({"conditions": [{"type": "Failed", "status": "True"}]});
+    assert!(!run(&job(json!({"ttlSecondsAfterFinished": 30}), status), &[], 0).expire);
+}
+
+#[test]
+fn resuming_resets_a_start_time_that_was_left_behind() {
+    let status =
+        json!({"startTime": "2020-01-01T00:00:00Z", "conditions": [{"type": "Suspended", "status": "True"}]});
+    let resumed = run(&job(json!({}), status), &[], 0).status;
+    assert_eq!(json!(resumed.start_time), "2026-01-01T00:00:00Z");
+}
+
+#[test]
+fn a_deleted_job_still_completes() {
+    let mut ending = job(json!({"completions": 1}), json!({"succeeded": 1}));
+    ending.metadata.deletion_timestamp = Some(client::clock::time());
+    assert_eq!(conditions(&run(&ending, &[], 0)).len(), 2);
 }

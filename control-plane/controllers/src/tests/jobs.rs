@@ -14,7 +14,8 @@ use crate::pods;
 async fn a_job_counts_its_pods_and_completes() {
     let cluster = Cluster::start().await.with_kubelet();
     let spec = json!({"completions": 4, "parallelism": 2, "selector": {"matchLabels": {"job-name": "work"}},
-        "template": {"spec": {"containers": [], "restartPolicy": "Never"}}});
+        "template": {"metadata": {"labels": {"job-name": "work"}},
+            "spec": {"containers": [], "restartPolicy": "Never"}}});
     cluster.add::<Job>("work", spec).await;
     let client = cluster.client.clone();
     let mut revisions = cluster.objects.revisions();
@@ -51,7 +52,8 @@ async fn a_job_counts_its_pods_and_completes() {
 async fn a_job_adopts_orphans_and_releases_nonmatching_pods() {
     let cluster = Cluster::start().await.with_kubelet();
     let spec = json!({"parallelism": 1, "selector": {"matchLabels": {"job-name": "work"}},
-        "template": {"spec": {"containers": [], "restartPolicy": "Never"}}});
+        "template": {"metadata": {"labels": {"job-name": "work"}},
+            "spec": {"containers": [], "restartPolicy": "Never"}}});
     cluster.add::<Job>("work", spec).await;
     let pod = cluster.wait("a pod", async |c| c.pods().await.pop()).await;
     let name = client::refs::name(&pod);
@@ -126,4 +128,14 @@ async fn a_cron_job_replaces_only_its_own_job_and_pods() {
     cluster.gone::<Job>("ns", "old").await;
     let event = cluster.wait("the event", async |c| c.messages("SuccessfulDelete").await.pop()).await;
     assert_eq!(event, "Deleted job old");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_with_an_empty_manual_selector_runs_its_template_unchanged() {
+    let cluster = Cluster::start().await;
+    let metadata = json!({"labels": {"a": "b"}, "finalizers": ["batch.kubernetes.io/job-tracking"]});
+    let template = json!({"metadata": metadata, "spec": {"containers": [], "restartPolicy": "Never"}});
+    cluster.add::<Job>("work", json!({"manualSelector": true, "selector": {}, "template": template})).await;
+    let pod = cluster.wait("a pod", async |c| c.pods().await.pop()).await.metadata;
+    assert_eq!(json!({"labels": pod.labels, "finalizers": pod.finalizers}), metadata);
 }
