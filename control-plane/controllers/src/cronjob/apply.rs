@@ -15,7 +15,12 @@ impl Controller {
         for (kind, reason, message) in &plan.events {
             self.recorder.event(&refs::object_reference(cron), *kind, reason, message);
         }
+        // Old Jobs that cannot be deleted must not stop the schedule.
+        let mut trimmed = Ok(());
         for job in &plan.delete {
+            trimmed = trimmed.and(self.delete(cron, job).await);
+        }
+        for job in &plan.replace {
             self.delete(cron, job).await?;
         }
         if let Some(job) = &plan.create
@@ -31,7 +36,8 @@ impl Controller {
             let written = self.client.update_status(&changed).await?;
             self.written.note(&key, refs::revision(&written.metadata));
         }
-        Ok(plan.recheck.map_or(After::Change, After::Delay))
+        // The next scheduled time retries the deletions. An error's backoff could delay that run.
+        plan.recheck.map_or(trimmed.map(|()| After::Change), |delay| Ok(After::Delay(delay)))
     }
 
     /// Creates the Job. Returns `None` if it already exists.
@@ -60,8 +66,15 @@ impl Controller {
     }
 
     async fn delete(&self, cron: &CronJob, job: &Job) -> Result<(), Error> {
-        let deleted = self.client.delete_seen_with(job, DeleteParams::background()).await;
-        if if_found(deleted)?.is_some() {
+        let deleted = if_found(self.client.delete_seen_with(job, DeleteParams::background()).await);
+        if let Err(error) = &deleted {
+            self.recorder.warning(
+                cron,
+                "FailedDelete",
+                format!("Error deleting job: {}", error_message(error)),
+            );
+        }
+        if deleted?.is_some() {
             self.recorder.normal(cron, "SuccessfulDelete", format!("Deleted job {}", refs::name(job)));
         }
         Ok(())

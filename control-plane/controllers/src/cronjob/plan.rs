@@ -25,7 +25,9 @@ const MISSED_MAX: i64 = 100;
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) create: Option<Box<Job>>,
-    /// Jobs to delete because they were replaced or exceed the history limits.
+    /// Active Jobs that must be deleted before the new one is created.
+    pub(super) replace: Vec<Arc<Job>>,
+    /// Finished Jobs beyond the history limits.
     pub(super) delete: Vec<Arc<Job>>,
     pub(super) status: CronJobStatus,
     /// Events to record, as (type, reason, message).
@@ -87,10 +89,10 @@ fn follow(jobs: &[Arc<Job>], plan: &mut Plan) {
             None if listed(job) => active.push(reference(job)),
             // The Job was replaced and is being deleted.
             None if refs::is_terminating(&**job) => {}
+            // The concurrency policy does not cover a Job from `kubectl create job --from`.
             None => {
                 let message = format!("Saw a job that the controller did not create or forgot: {name}");
                 plan.events.push((Warning, "UnexpectedJob", message));
-                active.push(reference(job));
             }
             Some((condition, at)) => {
                 if listed(job) {
@@ -157,7 +159,12 @@ fn start(
         plan.events.push((Warning, "TooManyMissedTimes", message.to_owned()));
     }
     let job = new_job(cron, due, zone);
-    if jobs.iter().any(|j| refs::name(&**j) == refs::name(&job)) {
+    let is_active = |job: &Job| plan.status.active.iter().flatten().any(|r| r.uid == job.metadata.uid);
+    if let Some(started) = jobs.iter().find(|j| refs::name(&***j) == refs::name(&job)) {
+        // The status update that followed the Job's creation may have failed.
+        if !is_active(started) && job_outcome(started).is_none() && !refs::is_terminating(&**started) {
+            plan.status.active.get_or_insert_default().push(reference(started));
+        }
         plan.status.last_schedule_time = Some(whole_seconds(due));
         return;
     }
@@ -169,7 +176,7 @@ fn start(
             return;
         }
         Some("Replace") => {
-            plan.delete.extend(jobs.iter().filter(|j| job_outcome(j).is_none()).cloned());
+            plan.replace = jobs.iter().filter(|j| is_active(j)).cloned().collect();
             plan.status.active = None;
         }
         _ => {}
@@ -228,7 +235,7 @@ mod tests {
             .create
             .iter()
             .map(|j| format!("+{}", j.metadata.annotations.as_ref().unwrap()[SCHEDULED_AT]));
-        let deleted = plan.delete.iter().map(|j| format!("-{}", refs::name(&**j)));
+        let deleted = plan.replace.iter().chain(&plan.delete).map(|j| format!("-{}", refs::name(&**j)));
         let events = plan.events.iter().map(|(_, reason, _)| (*reason).to_owned());
         created.chain(deleted).chain(events).collect::<Vec<_>>().join(" ")
     }
@@ -301,5 +308,17 @@ mod tests {
             check(&cron(json!({"suspend": true}), json!({})), &stray, "2026-01-01T00:05:00Z"),
             "UnexpectedJob"
         );
+    }
+
+    #[test]
+    fn the_concurrency_policy_covers_only_scheduled_jobs() {
+        let now = "2026-01-01T00:20:00Z";
+        for policy in ["Forbid", "Replace"] {
+            let cron = cron(json!({"concurrencyPolicy": policy}), json!({}));
+            assert_eq!(check(&cron, &[job("manual", None, now)], now), format!("+{now} UnexpectedJob"));
+            let name = plan(&cron, &[], now.parse().unwrap()).create.unwrap().metadata.name.unwrap();
+            let recovered = plan(&cron, &[job(&name, None, now)], now.parse().unwrap());
+            assert!(recovered.create.is_none() && recovered.status.active.is_some());
+        }
     }
 }

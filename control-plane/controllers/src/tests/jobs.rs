@@ -120,9 +120,9 @@ async fn a_cron_job_replaces_only_its_own_job_and_pods() {
     cluster.wait("a pod of each job", async |c| runs(c, ["old", "other"]).await).await;
 
     // Schedules follow the wall clock, which the test cannot advance, so make a run overdue.
-    cluster
-        .merge_status::<CronJob>("ns", "yearly", json!({"lastScheduleTime": "2020-01-01T00:00:00Z"}))
-        .await;
+    let old = client::refs::object_reference(&cluster.api::<Job>().get("old").await.unwrap());
+    let status = json!({"lastScheduleTime": "2020-01-01T00:00:00Z", "active": [old]});
+    cluster.merge_status::<CronJob>("ns", "yearly", status).await;
     cluster.api::<CronJob>().merge("yearly", &json!({"spec": {"suspend": false}})).await.unwrap();
     cluster.wait("the replacement", async |c| runs(c, ["new", "other"]).await).await;
     cluster.gone::<Job>("ns", "old").await;
