@@ -8,10 +8,9 @@ mod plan;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Permissions, Written, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue, Written, clock,
     driver::{After, Reconcile},
     events::Recorder,
-    refs,
 };
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 
@@ -43,7 +42,23 @@ pub(crate) fn start(context: &Context, _: &Options) {
         written: Written::default(),
         created: Written::default(),
     };
-    context.controller("cronjob").reconciles(&controller.crons).owns(&controller.jobs).run(controller);
+    let queue = Queue::default();
+    controller.crons.on_change({
+        let queue = queue.clone();
+        move |change| {
+            // A new schedule takes effect at its next time, instead of making up for one in the past.
+            let delay = change.old.as_deref().zip(change.new.as_deref()).and_then(|(old, new)| {
+                let is_same =
+                    old.spec.schedule == new.spec.schedule && old.spec.time_zone == new.spec.time_zone;
+                if is_same { None } else { plan::plan(new, &[], clock::now()).recheck }
+            });
+            queue.add_after(change.key(), delay.unwrap_or_default());
+        }
+    });
+    context
+        .controller_with_queue("cronjob", queue)
+        .watches(&controller.jobs, |change| change.owners::<CronJob>())
+        .run(controller);
 }
 
 #[async_trait]
@@ -51,7 +66,7 @@ impl Reconcile for Controller {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let Some(cron) = self.crons.get(key).filter(|c| !refs::is_terminating(&**c)) else {
+        let Some(cron) = self.crons.get(key) else {
             self.written.forget(key);
             self.created.forget(key);
             return Ok(After::Change);

@@ -58,7 +58,7 @@ pub(super) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
             return plan;
         }
     };
-    if spec.suspend == Some(true) {
+    if spec.suspend == Some(true) || refs::is_terminating(cron) {
         return plan;
     }
     match Schedule::parse(&spec.schedule) {
@@ -69,9 +69,17 @@ pub(super) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
         Ok(schedule) => {
             // Schedules that predate `spec.timeZone` may embed a time zone.
             let named = spec.schedule.contains("TZ=");
+            if named {
+                let message = "A time zone in the schedule is not supported. Set spec.timeZone instead";
+                plan.events.push((Warning, "UnsupportedSchedule", message.to_owned()));
+            }
             let schedule = if named { schedule } else { schedule.in_zone(zone.clone()) };
             start(cron, jobs, &schedule, &zone, now, &mut plan);
-            let next = schedule.next(now).map(|t| t.as_second() - now.as_second());
+            // An `@every` interval counts from the previous scheduled time.
+            let since = last_scheduled(cron, now);
+            let next = schedule
+                .next(schedule.last(since, now).unwrap_or(since))
+                .map(|t| t.as_second() - now.as_second());
             plan.recheck = next.map(|s| Duration::from_secs(u64::try_from(s).unwrap_or(0).max(1)));
         }
     }
@@ -124,7 +132,10 @@ fn trim(jobs: &[Arc<Job>], condition: &str, limit: i32, plan: &mut Plan) {
     let ended_so =
         |j: &&Arc<Job>| job_outcome(j).is_some_and(|(c, _)| c == condition) && !refs::is_terminating(&***j);
     let mut old: Vec<&Arc<Job>> = jobs.iter().filter(ended_so).collect();
-    old.sort_by_key(|j| (j.metadata.creation_timestamp.clone(), refs::name(&***j).to_owned()));
+    old.sort_by_key(|j| {
+        let started = j.status.as_ref().and_then(|status| status.start_time.as_ref());
+        (started.map_or(Timestamp::MAX, |time| time.0), refs::name(&***j).to_owned())
+    });
     let surplus = old.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
     plan.delete.extend(old.into_iter().take(surplus).cloned());
 }
@@ -139,8 +150,7 @@ fn start(
     plan: &mut Plan,
 ) {
     let spec = &cron.spec;
-    let known = plan.status.last_schedule_time.as_ref().or(cron.metadata.creation_timestamp.as_ref());
-    let mut since = known.map_or(now, |t| t.0);
+    let mut since = last_scheduled(cron, now);
     if let Some(deadline) = spec.starting_deadline_seconds
         && let Ok(earliest) = Timestamp::from_second(now.as_second() - deadline)
     {
@@ -183,6 +193,12 @@ fn start(
     }
     plan.status.last_schedule_time = Some(whole_seconds(due));
     plan.create = Some(Box::new(job));
+}
+
+/// Returns the scheduled time of the last Job, or else the CronJob's creation time.
+fn last_scheduled(cron: &CronJob, now: Timestamp) -> Timestamp {
+    let last = cron.status.as_ref().and_then(|status| status.last_schedule_time.as_ref());
+    last.or(cron.metadata.creation_timestamp.as_ref()).map_or(now, |time| time.0)
 }
 
 /// Estimates the number of scheduled times after `since`. Returns `None` if the schedule never fires.
@@ -299,6 +315,8 @@ mod tests {
     fn anomalies_are_reported_as_events() {
         let never = cron(json!({"schedule": "59 23 31 2 *"}), json!({}));
         assert_eq!(check(&never, &[], "2026-01-01T00:25:00Z"), "InvalidSchedule");
+        let zoned = cron(json!({"schedule": "TZ=UTC 0 9 * * *"}), json!({}));
+        assert_eq!(check(&zoned, &[], "2026-01-01T00:25:00Z"), "UnsupportedSchedule");
         let late = cron(json!({"schedule": "* * * * *"}), json!({}));
         assert_eq!(check(&late, &[], "2026-01-01T02:00:00Z"), "+2026-01-01T02:00:00Z TooManyMissedTimes");
         let lost = cron(json!({"suspend": true}), json!({"active": [{"uid": "x", "name": "x"}]}));
@@ -320,5 +338,22 @@ mod tests {
             let recovered = plan(&cron, &[job(&name, None, now)], now.parse().unwrap());
             assert!(recovered.create.is_none() && recovered.status.active.is_some());
         }
+    }
+
+    #[test]
+    fn an_interval_counts_from_the_previous_run() {
+        let hourly = cron(json!({"schedule": "@every 1h"}), json!({}));
+        let recheck = plan(&hourly, &[], "2026-01-01T00:59:00Z".parse().unwrap()).recheck;
+        assert_eq!(recheck, Some(Duration::from_secs(60)));
+    }
+
+    #[test]
+    fn a_deleted_cron_job_only_tracks_its_jobs_and_trims_them_by_start_time() {
+        let now = "2026-01-01T00:25:00Z";
+        let mut jobs = [job("a", Some("Failed"), now), job("b", Some("Failed"), now)];
+        Arc::make_mut(&mut jobs[1]).status.as_mut().unwrap().start_time = Some(Time(Timestamp::UNIX_EPOCH));
+        let mut deleted = cron(json!({}), json!({"active": [{"uid": "a"}]}));
+        deleted.metadata.deletion_timestamp = Some(Time(Timestamp::UNIX_EPOCH));
+        assert_eq!(check(&deleted, &jobs, now), "-b SawCompletedJob");
     }
 }

@@ -139,3 +139,14 @@ async fn a_job_with_an_empty_manual_selector_runs_its_template_unchanged() {
     let pod = cluster.wait("a pod", async |c| c.pods().await.pop()).await.metadata;
     assert_eq!(json!({"labels": pod.labels, "finalizers": pod.finalizers}), metadata);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_schedule_does_not_make_up_for_its_past() {
+    let (cluster, pause) = (Cluster::start().await, std::time::Duration::from_secs(1));
+    cluster.add::<CronJob>("c", json!({"schedule": "0 0 31 2 *", "jobTemplate": {}})).await;
+    cluster.merge_status::<CronJob>("ns", "c", json!({"lastScheduleTime": "2020-01-01T00:00:00Z"})).await;
+    tokio::time::sleep(pause).await;
+    cluster.api::<CronJob>().merge("c", &json!({"spec": {"schedule": "0 0 1 1 *"}})).await.unwrap();
+    tokio::time::sleep(pause).await;
+    assert!(cluster.api::<Job>().list().await.unwrap().is_empty());
+}
