@@ -86,8 +86,10 @@ fn share_of(set: &ReplicaSet, bounds: Bounds, status_replicas: i32) -> i32 {
         return -size(set);
     }
     let sized_for = number(set.metadata.annotations.as_ref(), MAX_REPLICAS);
-    let before =
-        sized_for.and_then(|n| i32::try_from(n).ok()).filter(|n| *n > 0).unwrap_or(status_replicas.max(1));
+    let before = sized_for.and_then(|n| i32::try_from(n).ok()).filter(|n| *n > 0).unwrap_or(status_replicas);
+    if before <= 0 {
+        return 0;
+    }
     let target = f64::from(size(set)) * f64::from(bounds.desired + bounds.surge) / f64::from(before);
     target.round() as i32 - size(set)
 }
@@ -139,6 +141,7 @@ mod tests {
         for (name, sets, new, bounds, expect) in cases {
             assert_eq!(share(&sets, new, bounds, false, 10), expect, "{name}");
         }
+        assert_eq!(share_of(&sets(&[("a", 5, 0, 10, 0)])[0], bounds(20, 0), 0), 0);
         assert!(is_scaling(&two, bounds(11, 0)) && !is_scaling(&two, bounds(10, 5)));
     }
 }
