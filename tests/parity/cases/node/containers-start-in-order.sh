@@ -1,4 +1,5 @@
 # A pod's containers start in the order of its spec, so that one can call an earlier one.
+record pods
 pod web <<'END'
 containers:
 - {name: c, sh: idle}
