@@ -263,11 +263,13 @@ pub(super) static ROWS: &[Row] = &[
     cluster("certificates.k8s.io", "v1", "CertificateSigningRequest", "certificatesigningrequests")
         .short(&["csr"])
         .subs(&[own("approval", WRITE), own("status", WRITE)]),
-    cluster("certificates.k8s.io", "v1", "ClusterTrustBundle", "clustertrustbundles").since(V1_37),
+    cluster("certificates.k8s.io", "v1", "ClusterTrustBundle", "clustertrustbundles")
+        .since(V1_37)
+        .rules(&[ConditionalUpdate]),
     namespaced("certificates.k8s.io", "v1", "PodCertificateRequest", "podcertificaterequests")
         .subs(STATUS)
         .since(V1_37)
-        .rules(&[StatusOnly]),
+        .rules(&[ConditionalUpdate, StatusOnly]),
     namespaced(NET, "v1", "Ingress", "ingresses").short(&["ing"]).subs(STATUS).rules(&[Generation]),
     cluster(NET, "v1", "IngressClass", "ingressclasses").rules(&[Generation]),
     cluster(NET, "v1", "IPAddress", "ipaddresses").short(&["ip"]).rules(&[Generation]),

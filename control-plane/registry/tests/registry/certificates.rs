@@ -229,3 +229,29 @@ async fn a_migration_needs_no_right_to_revoke_certificates_or_to_delete_nodes() 
         }
     }
 }
+
+#[tokio::test]
+async fn a_trust_bundle_is_replaced_only_with_its_resource_version() {
+    let world = world().await;
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let pem = params.self_signed(&key_pair::generate().unwrap()).unwrap().pem();
+    let bundle = json!({"metadata": {"name": "b"}, "spec": {"trustBundle": pem}});
+    let created = world.create_at(&of("clustertrustbundles", "", ""), bundle.clone()).await.unwrap();
+    let target = of("clustertrustbundles", "", "b");
+    assert_eq!(world.update_at(&target, bundle).await.unwrap_err().code, 422);
+    world.update_at(&target, created).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_update_of_a_subresource_removes_the_last_label_of_a_request() {
+    for subresource in ["status", "approval"] {
+        let world = world().await;
+        let mut labeled = request("example.com/own", "dev");
+        labeled["metadata"]["labels"] = json!({"a": "b"});
+        let mut object = world.create_at(&at(""), labeled).await.unwrap();
+        object["metadata"].as_object_mut().unwrap().remove("labels");
+        let updated = world.update_at(&at("r").subresource(subresource), object).await.unwrap();
+        assert!(updated["metadata"]["labels"].is_null(), "{subresource}: {updated}");
+    }
+}
