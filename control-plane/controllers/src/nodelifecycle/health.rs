@@ -12,6 +12,8 @@ use k8s_openapi::api::{
 pub(super) const READY: &str = "Ready";
 /// The condition reason set on a node that is [`Liveness::Unreachable`].
 const UNREACHABLE: &str = "NodeUnreachable";
+/// The condition reason set on a node that has never reported the condition.
+pub(super) const NEVER_UPDATED: &str = "NodeStatusNeverUpdated";
 /// Conditions that a node is expected to report.
 const REPORTED: [&str; 4] = [READY, "MemoryPressure", "DiskPressure", "PIDPressure"];
 
@@ -88,7 +90,7 @@ pub(super) fn marked_unknown(node: &Node, liveness: Liveness, now: Timestamp) ->
                 conditions.push(NodeCondition {
                     type_: kind.to_owned(),
                     status: "Unknown".to_owned(),
-                    reason: Some("NodeStatusNeverUpdated".to_owned()),
+                    reason: Some(NEVER_UPDATED.to_owned()),
                     message: Some("Kubelet never posted node status.".to_owned()),
                     last_heartbeat_time: created.clone(),
                     last_transition_time: Some(whole_seconds(now)),

@@ -1,4 +1,7 @@
-//! Marks the pods on unready nodes as not ready, so that Services stop routing to them.
+//! Marks the pods on lost nodes as not ready, so that Services stop routing to them.
+//!
+//! A node that reports `Ready=False` itself, for example while its runtime restarts, still reports on its
+//! pods. They are left alone, unless the node is shutting down.
 //!
 //! Uses a separate queue and workers, so that in a mass failure, pod updates do not delay node condition
 //! updates.
@@ -9,16 +12,18 @@ use client::{
     driver::{After, Reconcile},
     events::Recorder,
     informer::Change,
-    nodes::is_ready,
     refs,
 };
 use k8s_openapi::api::core::v1::Node;
 
-use super::affected_node;
+use super::{affected_node, health};
 use crate::{
     limits,
     pods::{self, BY_NODE, Pod},
 };
+
+/// Part of the Ready condition's message during a graceful shutdown, from our agent and from a kubelet.
+const SHUTTING_DOWN: &str = "node is shutting down";
 
 struct Controller {
     client: Client,
@@ -46,14 +51,22 @@ pub(super) fn start(context: &Context) {
     });
     context
         .controller_with_queue("pod-readiness", queue)
-        // React only to status changes. The taint update that follows a condition change would otherwise
-        // trigger a second reconcile, which would see stale pods in the cache.
+        // React only to the transition. The taint update that follows it would otherwise trigger a second
+        // reconcile, which would see stale pods in the cache.
         .watches(&controller.nodes, |change| {
-            let old = change.old.as_deref().map(|old| &old.status);
-            let new = change.new.as_deref().filter(|new| !is_ready(new) && old != Some(&new.status));
-            new.map(|_| change.key()).into_iter().collect()
+            let [was, is] = [&change.old, &change.new].map(|node| node.as_deref().is_some_and(loses_pods));
+            if is && !was { vec![change.key()] } else { Vec::new() }
         })
         .run(controller);
+}
+
+/// Returns whether the node has stopped reporting, or is shutting down.
+fn loses_pods(node: &Node) -> bool {
+    health::condition(node, health::READY).is_some_and(|ready| match ready.status.as_str() {
+        "Unknown" => ready.reason.as_deref() != Some(health::NEVER_UPDATED),
+        "False" => ready.message.as_deref().is_some_and(|message| message.contains(SHUTTING_DOWN)),
+        _ => false,
+    })
 }
 
 /// Returns whether a pod change requires reconciling its node. If the pod cache lags, a ready pod may appear
@@ -64,7 +77,7 @@ pub(super) fn start(context: &Context) {
 fn needs_pass(node: &Node, change: &Change<Pod>) -> bool {
     let pod = change.object();
     let was_missed = || pods::is_ready(pod) && refs::revision(&pod.metadata) < refs::revision(&node.metadata);
-    !is_ready(node) && (affected_node(change).is_some() || was_missed())
+    loses_pods(node) && (affected_node(change).is_some() || was_missed())
 }
 
 #[async_trait]
@@ -72,7 +85,7 @@ impl Reconcile for Controller {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        if self.nodes.get(key).is_none_or(|node| is_ready(&node)) {
+        if self.nodes.get(key).is_none_or(|node| !loses_pods(&node)) {
             return Ok(After::Change);
         }
         let there = self.pods.by_index(BY_NODE, &key.name);
@@ -121,6 +134,8 @@ mod tests {
         let cases = [
             ("Unknown", "9", "True", true),
             ("Unknown", "9", "False", false),
+            ("Unknown", "11", "True", false),
+            ("False", "9", "True", false),
             ("False", "11", "True", false),
             ("True", "9", "True", false),
         ];

@@ -134,3 +134,17 @@ async fn the_pods_of_a_lost_node_are_marked_in_several_batches() {
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     assert!(cluster.pods().await.iter().all(|pod| !pods::is_ready(&cached(pod))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_reports_its_own_failure_keeps_its_pods_ready_unless_it_shuts_down() {
+    let status = |status: &str, message: &str| json!({"conditions": [{"type": "Ready", "status": status, "message": message}]});
+    for (message, stays_ready) in [("container runtime is down", true), ("node is shutting down", false)] {
+        let cluster = Cluster::start().await;
+        cluster.create::<Node>(json!({"metadata": {"name": "n"}, "status": status("True", "")})).await;
+        cluster.add::<Pod>("p", json!({"nodeName": "n", "containers": []})).await;
+        cluster.merge_status::<Pod>("ns", "p", status("True", "")).await;
+        cluster.merge_status::<Node>("", "n", status("False", message)).await;
+        tokio::time::sleep(std::time::Duration::from_secs(14)).await;
+        assert_eq!(pods::is_ready(&cached(&cluster.pods().await[0])), stays_ready, "{message}");
+    }
+}
