@@ -74,8 +74,8 @@ pub struct Options {
     pub node_cidr_prefix: u8,
     /// Prefix length of a node's IPv6 pod CIDR. Default 64, as upstream.
     pub node_cidr_prefix_ipv6: u8,
-    /// Seconds that a node may go without renewing its Lease before it is marked `Unknown`. Default 40, as
-    /// upstream.
+    /// Seconds that a node may go without renewing its Lease before it is marked `Unknown`. Default 40.
+    /// Upstream's is 50.
     pub node_grace_seconds: u64,
     /// Grace period in seconds for a node that has never reported its status, if longer than the normal one.
     /// Default 60, as upstream.

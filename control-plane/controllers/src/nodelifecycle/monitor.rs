@@ -57,6 +57,8 @@ pub(super) struct Monitor {
     records: BTreeMap<String, Record>,
     limiters: BTreeMap<(String, String), Limiter>,
     is_halted: bool,
+    /// When the first node recovered after all were lost.
+    resumed: Option<Duration>,
 }
 
 struct Record {
@@ -102,6 +104,7 @@ impl Monitor {
             records: BTreeMap::new(),
             limiters: BTreeMap::new(),
             is_halted: false,
+            resumed: None,
         }
     }
 
@@ -259,6 +262,7 @@ impl Monitor {
         let is_halted = self.count(nodes, |node, _| health::readiness(node) != "True").cluster.is_all_lost();
         if std::mem::replace(&mut self.is_halted, is_halted) && !is_halted {
             // All nodes were lost, and the first one has now recovered. Give the others a new grace period.
+            self.resumed = Some(self.clock);
             for record in self.records.values_mut() {
                 (record.heartbeat_at, record.liveness, record.heartbeat_requested) =
                     (self.clock, Liveness::Alive, None);
@@ -273,12 +277,15 @@ impl Monitor {
         }
         let mut waiting = Vec::new();
         let down_grace = (self.grace * limits::NODE_DOWN_GRACE_PERCENT / 100).max(self.overdue);
+        let is_resuming = self.resumed.is_some_and(|at| self.clock - at <= self.grace);
         for ((node, _), record) in nodes.iter().zip(self.records.values_mut()) {
-            let is_down = health::is_confirmed_down(node) && self.clock - record.heartbeat_at > down_grace;
-            let is_due = match health::readiness(node) {
-                "True" => false,
-                "False" => true,
-                _ => is_down || record.liveness == Liveness::Silent,
+            let is_due = match health::condition(node, health::READY).map(|ready| ready.status.as_str()) {
+                Some("True") => false,
+                Some("False") => true,
+                _ if record.liveness == Liveness::Silent => true,
+                _ if health::is_confirmed_down(node) => self.clock - record.heartbeat_at > down_grace,
+                Some(_) => !is_resuming,
+                None => false,
             };
             record.turn = match record.turn {
                 _ if !is_due || is_halted => TaintQueueState::None,

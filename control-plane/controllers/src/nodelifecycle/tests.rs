@@ -411,3 +411,13 @@ async fn a_toleration_counts_from_when_the_leader_first_sees_the_pod_on_the_tain
         assert!(cluster.pods().await.is_empty(), "{interruption}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_unknown_node_is_tainted_whoever_set_its_condition() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.set(0..1, State::Mute);
+    let patch = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
+    cluster.client.all::<Node>().merge_status("0", &patch).await.unwrap();
+    cluster.run(12).await;
+    assert_eq!(cluster.lost().await, (1, 1));
+}
