@@ -42,14 +42,21 @@ impl Controller {
         let previous = self.deadlines.lock().remove(name).unwrap_or_default();
         let all_taints = node.spec.iter().flat_map(|s| s.taints.iter().flatten());
         let evicting: Vec<_> = all_taints.filter(|t| t.effect == taints::NO_EXECUTE).collect();
-        if evicting.is_empty() {
+        if evicting.is_empty() && previous.is_empty() {
             return Ok(None);
         }
         let is_down = eviction == Eviction::On && health::is_confirmed_down(&node);
         let on_node = self.pods.by_index(BY_NODE, name);
         let is_replaced = |pod: &Pod| is_down && self.is_replaceable(pod);
         let evictions = evict::plan(&evicting, &on_node, &previous, Instant::now(), is_replaced);
-        self.deadlines.lock().insert(name.to_owned(), evictions.deadlines);
+        if !evictions.deadlines.is_empty() {
+            self.deadlines.lock().insert(name.to_owned(), evictions.deadlines);
+        }
+        for pod in &evictions.canceled {
+            let [namespace, name] = [&pod.namespace, &pod.name].map(|part| part.as_deref().unwrap_or(""));
+            let message = format!("Cancelling deletion of Pod {namespace}/{name}");
+            self.recorder.event(pod, EventType::Normal, "TaintManagerEviction", message);
+        }
         // Try every pod. An admission webhook may fail for some until its own pod has left this node.
         let mut result = Ok(evictions.next);
         for pod in &evictions.now {
@@ -69,9 +76,9 @@ impl Controller {
     async fn evict(&self, pod: &Arc<Pod>) -> Result<(), Error> {
         let (namespace, name) = (refs::namespace(&**pod), refs::name(&**pod));
         // The condition lets the pod's owner distinguish eviction from pod failure.
-        if pods::condition(pod, "DisruptionTarget").is_none_or(|c| c.status != "True") {
+        if !evict::is_marked(pod) {
             let message = "Taint manager: deleting due to NoExecute taint";
-            let marked = pods::with_disruption_target(pod, "DeletionByTaintManager", message, clock::now());
+            let marked = pods::with_disruption_target(pod, evict::REASON, message, clock::now());
             if if_found(pods::write_state(&self.client, &marked).await)?.is_none() {
                 return Ok(());
             }

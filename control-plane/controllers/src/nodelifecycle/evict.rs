@@ -8,19 +8,24 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::refs;
-use k8s_openapi::api::core::v1::Taint;
+use k8s_openapi::api::core::v1::{ObjectReference, Taint};
 use tokio::time::Instant;
 
-use crate::pods::Pod;
+use crate::pods::{self, Pod};
+
+/// The reason of an evicted pod's `DisruptionTarget` condition.
+pub(super) const REASON: &str = "DeletionByTaintManager";
 
 /// When the tolerations of one node's pods expire, by pod UID.
-pub(super) type Deadlines = BTreeMap<String, Instant>;
+pub(super) type Deadlines = BTreeMap<String, (Instant, ObjectReference)>;
 
 /// The evictions for one node.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Evictions {
     /// The pods to evict immediately.
     pub(super) now: Vec<Arc<Pod>>,
+    /// The pods that no longer wait for their deadline.
+    pub(super) canceled: Vec<ObjectReference>,
     /// The delay until the next eviction.
     pub(super) next: Option<Duration>,
     /// The deadlines to pass to the node's next plan.
@@ -41,7 +46,13 @@ pub(super) fn plan(
     is_replaced: impl Fn(&Pod) -> bool,
 ) -> Evictions {
     let mut evictions = Evictions::default();
-    for pod in pods.iter().filter(|p| p.metadata.deletion_timestamp.is_none()) {
+    let mut canceled: BTreeMap<&str, _> = previous.iter().map(|(uid, entry)| (uid.as_str(), entry)).collect();
+    for pod in pods {
+        let uid = refs::uid(&**pod);
+        if refs::is_terminating(&**pod) && is_marked(pod) {
+            canceled.remove(uid);
+            continue;
+        }
         let Some(periods) = toleration_periods(pod, taints) else {
             evictions.now.push(pod.clone());
             continue;
@@ -49,9 +60,8 @@ pub(super) fn plan(
         let Some(fresh) = periods.into_iter().min().and_then(|period| now.checked_add(period)) else {
             continue;
         };
-        let uid = refs::uid(&**pod);
-        let deadline = previous.get(uid).copied().unwrap_or(fresh);
-        evictions.deadlines.insert(uid.to_owned(), deadline);
+        let deadline = canceled.remove(uid).map_or(fresh, |(deadline, _)| *deadline);
+        evictions.deadlines.insert(uid.to_owned(), (deadline, refs::object_reference(&**pod)));
         if deadline <= now || is_replaced(pod) {
             evictions.now.push(pod.clone());
         } else {
@@ -59,7 +69,15 @@ pub(super) fn plan(
             evictions.next = Some(evictions.next.map_or(wait, |next| next.min(wait)));
         }
     }
+    let pending = canceled.into_values().filter(|(deadline, _)| *deadline > now);
+    evictions.canceled = pending.map(|(_, pod)| pod.clone()).collect();
     evictions
+}
+
+/// Returns whether the pod has the condition that an eviction adds.
+pub(super) fn is_marked(pod: &Pod) -> bool {
+    pods::condition(pod, "DisruptionTarget")
+        .is_some_and(|condition| condition.status == "True" && condition.reason.as_deref() == Some(REASON))
 }
 
 /// Returns the period of each taint that the pod tolerates for a limited time, or `None` if the pod does not

@@ -70,7 +70,7 @@ struct Controller {
     replica_sets: Informer<Packed<ReplicaSet>>,
     verdicts: Verdicts,
     /// The pending evictions of each node that has a NoExecute taint.
-    deadlines: Mutex<BTreeMap<String, evict::Deadlines>>,
+    deadlines: Arc<Mutex<BTreeMap<String, evict::Deadlines>>>,
 }
 
 pub(crate) fn permissions() -> Permissions {
@@ -96,12 +96,18 @@ pub(crate) fn start(context: &Context, options: &Options) {
         pods: pods::follow(&context.informers),
         replica_sets: packed::follow(&context.informers),
         verdicts: Verdicts::default(),
-        deadlines: Mutex::default(),
+        deadlines: Arc::default(),
     };
     let (queue, wakeup) = (Queue::default(), Arc::new(Notify::new()));
     controller.pods.on_later_change({
-        let queue = queue.clone();
-        move |change| affected_node(change).into_iter().for_each(|node| queue.add(node))
+        let (queue, deadlines) = (queue.clone(), controller.deadlines.clone());
+        move |change| {
+            let node = pods::node_name(change.object());
+            if affected_node(change).is_some() || change.new.is_none() && deadlines.lock().contains_key(node)
+            {
+                queue.add(ObjectKey::cluster(node));
+            }
+        }
     });
     let notifier = wakeup.clone();
     controller.leases.on_change(move |change| {

@@ -148,3 +148,38 @@ async fn a_node_that_reports_its_own_failure_keeps_its_pods_ready_unless_it_shut
         assert_eq!(pods::is_ready(&cached(&cluster.pods().await[0])), stays_ready, "{message}");
     }
 }
+
+impl Cluster {
+    async fn set_taints(&self, taints: serde_json::Value) {
+        self.client.all::<Node>().merge("n", &json!({"spec": {"taints": taints}})).await.unwrap();
+        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_taint_marks_terminating_pods_and_reports_canceled_evictions() {
+    let cluster = Cluster::start().await;
+    cluster.create::<Node>(json!({"metadata": {"name": "n"}})).await;
+    for (name, seconds) in [("ending", 0), ("gone", 300), ("stays", 300)] {
+        let tolerations = json!([{"operator": "Exists", "tolerationSeconds": seconds}]);
+        cluster
+            .add::<Pod>(name, json!({"nodeName": "n", "containers": [], "tolerations": tolerations}))
+            .await;
+    }
+    cluster.api::<Pod>().delete("ending").await.unwrap();
+    cluster.set_taints(json!([{"key": "spot", "effect": "NoExecute"}])).await;
+    let ending = cached(&cluster.api::<Pod>().get("ending").await.unwrap());
+    let condition = pods::condition(&ending, "DisruptionTarget").unwrap();
+    assert_eq!(condition.reason.as_deref(), Some("DeletionByTaintManager"));
+
+    let at_once = client::typed::DeleteParams::default().grace_period(0);
+    cluster.api::<Pod>().delete_with("gone", &at_once).await.unwrap();
+    cluster.wait("an event", async |c| c.messages("TaintManagerEviction").await.get(1).cloned()).await;
+    cluster.set_taints(json!(null)).await;
+    let expected = [
+        "Marking for deletion Pod ns/ending",
+        "Cancelling deletion of Pod ns/gone",
+        "Cancelling deletion of Pod ns/stays",
+    ];
+    assert_eq!(cluster.messages("TaintManagerEviction").await, expected);
+}
