@@ -1,9 +1,9 @@
 //! Writes node conditions and taints, and evicts pods from lost nodes.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{Error, clock, events::EventType, refs};
-use k8s_openapi::api::core::v1::{Node, ObjectReference};
+use k8s_openapi::api::core::v1::Node;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -12,6 +12,10 @@ use crate::{
     pods::{self, BY_NODE, Pod},
     writes::if_found,
 };
+
+/// Deprecated node labels, which older manifests select, and their replacements.
+const DEPRECATED_LABELS: [(&str, &str); 2] =
+    [("beta.kubernetes.io/os", "kubernetes.io/os"), ("beta.kubernetes.io/arch", "kubernetes.io/arch")];
 
 impl Controller {
     /// Reconciles a node, and returns the delay until its next eviction.
@@ -24,19 +28,29 @@ impl Controller {
         let now = clock::now();
         let mut node = node.clone();
         if let Some(marked) = health::marked_unknown(&node, liveness, now) {
-            node = self.client.update_status(&marked).await?;
-            tracing::info!(node = refs::name(&node), ?liveness, "the node has stopped sending heartbeats");
-            self.report(
-                &node,
-                "NodeNotReady",
-                format!("Node {} status is now: NodeNotReady", refs::name(&node)),
-            );
+            self.client.update_status(&marked).await?;
+            let name = refs::name(&node);
+            tracing::info!(node = name, ?liveness, "the node has stopped sending heartbeats");
+            if client::nodes::is_ready(&node) {
+                self.recorder.normal(
+                    &node,
+                    "NodeNotReady",
+                    format!("Node {name} status is now: NodeNotReady"),
+                );
+            }
             // The status update requeues this node, so the remaining steps run in a later reconcile. This
             // lets other lost nodes have their conditions set to `Unknown` first.
             return Ok(None);
         }
         if let Some(taints) = taints::desired_taints(&node, eviction, now) {
+            // An empty list would make this controller the field's manager.
+            let taints = Some(taints).filter(|taints| !taints.is_empty());
             node = self.client.merge_if_unchanged(&node, json!({"spec": {"taints": taints}})).await?;
+        }
+        let labels = outdated_labels(&node);
+        if !labels.is_empty() {
+            let patch = json!({"metadata": {"labels": labels}});
+            node = self.client.merge_if_unchanged(&node, patch).await?;
         }
         let name = refs::name(&node);
         let previous = self.deadlines.lock().remove(name).unwrap_or_default();
@@ -93,12 +107,11 @@ impl Controller {
             Err(error) => Err(error),
         }
     }
+}
 
-    /// Records a node event. Like the kubelet, this uses the node name as the UID, so that `kubectl describe`
-    /// finds the events of both the kubelet and this controller.
-    fn report(&self, node: &Node, reason: &str, message: String) {
-        let about =
-            ObjectReference { uid: Some(refs::name(node).to_owned()), ..refs::object_reference(node) };
-        self.recorder.event(&about, EventType::Normal, reason, message);
-    }
+/// Returns the deprecated labels that are missing or differ from their replacements, with the correct values.
+fn outdated_labels(node: &Node) -> BTreeMap<&'static str, String> {
+    let label = |key: &str| node.metadata.labels.as_ref()?.get(key);
+    let outdated = DEPRECATED_LABELS.into_iter().filter(|(old, new)| label(old) != label(new));
+    outdated.filter_map(|(old, new)| Some((old, label(new)?.clone()))).collect()
 }

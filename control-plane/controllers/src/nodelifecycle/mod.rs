@@ -109,6 +109,8 @@ pub(crate) fn start(context: &Context, options: &Options) {
             }
         }
     });
+    let recorder = controller.recorder.clone();
+    controller.nodes.on_change(move |change| report_membership(&recorder, change));
     let notifier = wakeup.clone();
     controller.leases.on_change(move |change| {
         let [old, new] = [&change.old, &change.new]
@@ -139,6 +141,18 @@ pub(crate) fn start(context: &Context, options: &Options) {
         .workers(limits::NODE_WORKERS)
         .run(controller);
     readiness::start(context);
+}
+
+/// Records an event when the controller first sees a node, and when the node is deleted.
+fn report_membership(recorder: &Recorder, change: &Change<Node>) {
+    let node = &**change.object();
+    let name = refs::name(node);
+    let (reason, what) = match (&change.old, &change.new) {
+        (None, _) => ("RegisteredNode", format!("Registered Node {name} in Controller")),
+        (_, None) => ("RemovingNode", format!("Removing Node {name} from Controller")),
+        (Some(_), Some(_)) => return,
+    };
+    recorder.normal(node, reason, format!("Node {name} event: {what}"));
 }
 
 /// Returns the node of a pod that was just bound or whose tolerations changed.

@@ -183,3 +183,24 @@ async fn a_taint_marks_terminating_pods_and_reports_canceled_evictions() {
     ];
     assert_eq!(cluster.messages("TaintManagerEviction").await, expected);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_gets_the_deprecated_labels_and_events_for_its_arrival_and_removal() {
+    let cluster = Cluster::start().await;
+    let labels =
+        json!({"kubernetes.io/os": "linux", "kubernetes.io/arch": "arm64", "beta.kubernetes.io/arch": "x"});
+    let status = json!({"conditions": [{"type": "Ready", "status": "False"}]});
+    let node: Node =
+        cluster.create(json!({"metadata": {"name": "n", "labels": labels}, "status": status})).await;
+    // The node becomes `Unknown`, which is not news for a node that was not ready.
+    tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+    let labels = cluster.client.all::<Node>().get("n").await.unwrap().metadata.labels.unwrap();
+    assert_eq!([&labels["beta.kubernetes.io/os"], &labels["beta.kubernetes.io/arch"]], ["linux", "arm64"]);
+    cluster.client.all::<Node>().delete("n").await.unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    let mut events = cluster.client.all::<k8s_openapi::api::core::v1::Event>().list().await.unwrap();
+    events.retain(|event| event.involved_object.uid == node.metadata.uid);
+    let mut reasons: Vec<String> = events.into_iter().filter_map(|event| event.reason).collect();
+    reasons.sort();
+    assert_eq!(reasons, ["RegisteredNode", "RemovingNode"]);
+}
