@@ -59,12 +59,12 @@ pub(super) fn plan(
         let host = if node.is_empty() { Host::Present } else { host(node) };
         if host == Host::Gone {
             doomed.push((pod.clone(), DeletionReason::NodeGone));
-        } else if host == Host::OutOfService && pods::is_terminating(pod) {
+        } else if host == Host::OutOfService && refs::is_terminating(&**pod) {
             doomed.push((pod.clone(), DeletionReason::OutOfService));
         } else if node.is_empty() && refs::is_terminating(&**pod) {
             doomed.push((pod.clone(), DeletionReason::TerminatingUnscheduled));
-        } else if pods::is_terminal(pod) && !refs::is_terminating(&**pod) {
-            if host == Host::Ready && is_shutdown_leftover(pod) {
+        } else if pods::is_terminal(pod) {
+            if host == Host::Ready && is_shutdown_leftover(pod) && !refs::is_terminating(&**pod) {
                 doomed.push((pod.clone(), DeletionReason::NodeRebooted));
             } else {
                 ended.push(pod.clone());
@@ -104,9 +104,10 @@ mod tests {
             pod("orphan", "gone", "Running", false, early),
             pod("runs-on-broken", "broken", "Running", false, early),
             pod("stuck", "broken", "Running", true, early),
+            pod("stuck-failed", "broken", "Failed", true, early),
             pod("unbound", "", "Pending", false, early),
             pod("unbound-ending", "", "Pending", true, early),
-            pod("young", "n", "Succeeded", false, late),
+            pod("young", "n", "Succeeded", true, late),
             pod("old", "n", "Failed", false, early),
         ];
         let names = |max| -> Vec<(String, DeletionReason)> {
@@ -123,6 +124,7 @@ mod tests {
         let basic = vec![
             ("orphan".to_owned(), DeletionReason::NodeGone),
             ("stuck".to_owned(), DeletionReason::OutOfService),
+            ("stuck-failed".to_owned(), DeletionReason::OutOfService),
             ("unbound-ending".to_owned(), DeletionReason::TerminatingUnscheduled),
         ];
         assert_eq!(names(0), basic);
