@@ -116,7 +116,7 @@ impl Controller {
         if !pods::is_terminal(pod) {
             // Mark the pod as `Failed` before deleting it. No node will report a terminal phase, and the
             // pod's owner may be waiting for one.
-            if_found(pods::write_state(&self.client, &failed(pod, why)).await)?;
+            if_found(pods::write_failure(&self.client, &marked(pod, why)).await)?;
         }
         if why == plan::DeletionReason::NodeGone {
             let message = format!("PodGC: node {} no longer exists", pods::node_name(pod));
@@ -130,9 +130,9 @@ impl Controller {
     }
 }
 
-/// Returns the pod with phase `Failed`, and with a disruption condition if its node is gone.
-fn failed(pod: &Pod, why: plan::DeletionReason) -> Pod {
-    let mut pod = match why {
+/// Returns the pod with a disruption condition if its node is gone.
+fn marked(pod: &Pod, why: plan::DeletionReason) -> Pod {
+    match why {
         plan::DeletionReason::NodeGone => pods::with_disruption_target(
             pod,
             "DeletionByPodGC",
@@ -143,7 +143,5 @@ fn failed(pod: &Pod, why: plan::DeletionReason) -> Pod {
         | plan::DeletionReason::TerminatingUnscheduled
         | plan::DeletionReason::NodeRebooted
         | plan::DeletionReason::Surplus => pod.clone(),
-    };
-    pod.status.get_or_insert_default().phase = Some("Failed".to_owned());
-    pod
+    }
 }

@@ -122,6 +122,8 @@ pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
 
 /// Returns the pod with a `DisruptionTarget` condition.
 pub(crate) fn with_disruption_target(pod: &Pod, reason: &str, message: &str, now: Timestamp) -> Pod {
+    let since = condition(pod, "DisruptionTarget").filter(|c| c.status == "True");
+    let since = since.and_then(|c| c.last_transition_time.clone());
     let mut pod = pod.clone();
     let conditions = pod.status.get_or_insert_default().conditions.get_or_insert_default();
     conditions.retain(|c| c.type_ != "DisruptionTarget");
@@ -130,7 +132,8 @@ pub(crate) fn with_disruption_target(pod: &Pod, reason: &str, message: &str, now
         status: "True".to_owned(),
         reason: Some(reason.to_owned()),
         message: Some(message.to_owned()),
-        last_transition_time: Some(whole_seconds(now)),
+        last_transition_time: since.or_else(|| Some(whole_seconds(now))),
+        observed_generation: pod.metadata.generation,
         ..PodCondition::default()
     });
     pod
@@ -144,6 +147,15 @@ pub(crate) async fn write_state(client: &Client, pod: &Pod) -> Result<(), Error>
         .patch_status(name, PatchType::Strategic, &state_patch(pod))
         .await
         .map(drop)
+}
+
+/// Like [`write_state`], but sets the phase to `Failed` on behalf of a node that will not report it.
+pub(crate) async fn write_failure(client: &Client, pod: &Pod) -> Result<(), Error> {
+    let mut patch = state_patch(pod);
+    patch["status"]["phase"] = json!("Failed");
+    patch["status"]["observedGeneration"] = json!(pod.metadata.generation);
+    let api = client.namespaced::<Pod>(refs::namespace(pod));
+    api.patch_status(refs::name(pod), PatchType::Strategic, &patch).await.map(drop)
 }
 
 /// Batch version of [`write_state`]. Returns one result per pod, in order.
@@ -188,6 +200,21 @@ mod tests {
         let status = stored.status.unwrap();
         assert_eq!((status.phase.as_deref(), status.host_ip.as_deref()), (Some("Running"), Some("10.0.0.1")));
         assert_eq!(status.conditions.unwrap()[0].reason.as_deref(), Some("Why"));
+    }
+
+    #[tokio::test]
+    async fn a_disrupted_pod_records_the_generation_that_was_observed() {
+        let client = Client::new(Arc::new(client::fake::Objects::new()));
+        let whole = json!({"metadata": {"namespace": "ns", "name": "p"}, "spec": {"containers": []}});
+        client.create::<KubePod>(&serde_json::from_value(whole).unwrap()).await.unwrap();
+        let mut pod: Pod = client.namespaced("ns").get("p").await.unwrap();
+        pod.metadata.generation = Some(3);
+        write_failure(&client, &with_disruption_target(&pod, "Why", "", Timestamp::UNIX_EPOCH))
+            .await
+            .unwrap();
+        let status = client.namespaced::<KubePod>("ns").get("p").await.unwrap().status.unwrap();
+        assert_eq!((status.phase.as_deref(), status.observed_generation), (Some("Failed"), Some(3)));
+        assert_eq!(status.conditions.unwrap()[0].observed_generation, Some(3));
     }
 
     #[tokio::test]
