@@ -9,7 +9,7 @@ use client::{
     Error,
     driver::After,
     events::EventType,
-    typed::{DeleteParams, decode},
+    typed::{DeleteParams, Propagation, decode},
 };
 use k8s_openapi::{
     api::core::v1::ObjectReference,
@@ -54,23 +54,29 @@ impl Controller {
         match plan::decide(meta, &owners, has_dependents) {
             plan::Verdict::Keep => {}
             plan::Verdict::Unlink(uids) => self.unlink(item, meta, &uids).await?,
-            plan::Verdict::Delete(propagation) => {
-                let uid = meta.uid.as_deref().unwrap_or("");
-                // Use a resource version precondition, because the object may have been orphaned since it was
-                // read.
-                let resource_version = meta.resource_version.clone();
-                let deletion =
-                    DeleteParams::of_uid(uid).propagation(propagation).resource_version(resource_version);
-                let (objects, options) = (self.client.objects(), self.client.write_options());
-                match objects.delete(&target(item), deletion.body(), options).await {
-                    Err(status) if !status.is(Reason::NotFound) => {
-                        return Err(failed(item, "delete", status));
-                    }
-                    _ => {}
-                }
-            }
+            plan::Verdict::Delete(propagation) => self.delete(item, meta, propagation).await?,
         }
         Ok(if unresolved { After::Delay(limits::OWNER_RECHECK) } else { After::Change })
+    }
+
+    /// Deletes an object unless its owners have changed since it was read, for example by an orphan deletion.
+    async fn delete(&self, item: &Item, meta: &ObjectMeta, propagation: Propagation) -> Result<(), Error> {
+        let (objects, options, target) = (self.client.objects(), self.client.write_options(), target(item));
+        let deletion = DeleteParams::of_uid(meta.uid.as_deref().unwrap_or("")).propagation(propagation);
+        let unconditional = deletion.body();
+        let conditional = deletion.resource_version(meta.resource_version.clone()).body();
+        let mut outcome = objects.delete(&target, conditional, options).await;
+        // An object that is updated faster than the cache follows would never meet the precondition.
+        if outcome.as_ref().is_err_and(|status| status.is(Reason::Conflict))
+            && let Ok(body) = objects.get(&target).await
+            && decode::<BareObject>(&body)?.metadata.owner_references == meta.owner_references
+        {
+            outcome = objects.delete(&target, unconditional, options).await;
+        }
+        match outcome {
+            Err(status) if !status.is(Reason::NotFound) => Err(failed(item, "delete", status)),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the owner's state, or `None` if its kind is unknown. The cache can confirm that an owner
@@ -167,7 +173,8 @@ impl Controller {
             let Some(object) = self.graph.get(&dependent) else { continue };
             blocked |= plan::blocks(object.bare(), uid) && !self.graph.waits_for(&dependent, uid);
             if object.bare().deletion_timestamp.is_none() {
-                Box::pin(self.apply(&dependent, object.bare())).await?;
+                // The dependent is also queued, which reports a failure and retries.
+                _ = Box::pin(self.apply(&dependent, object.bare())).await;
             }
         }
         if !blocked {

@@ -124,8 +124,7 @@ impl Controller {
 
     fn report_blocked(&self, item: &Item, meta: &ObjectMeta, error: &Error) {
         if let Some(about) = self.reference(item, meta) {
-            let message =
-                format!("DeleteParams is blocked until all dependents are listed: {}", chain(error));
+            let message = format!("Deletion is blocked until all dependents are listed: {}", chain(error));
             self.recorder.event(&about, EventType::Warning, "FailedOrphan", message);
         }
     }

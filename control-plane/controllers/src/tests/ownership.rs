@@ -312,3 +312,32 @@ async fn owner_deletion_is_detected_while_its_informer_is_stopped() {
     cluster.objects.delete(&boat, DeleteParams::default().body(), &WriteOptions::default()).await.unwrap();
     cluster.wait("the cargo to go", async |c| (!c.has_cargo().await).then_some(())).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_update_that_keeps_the_owners_does_not_delay_collection() {
+    let cluster = Cluster::with_unlisted_dependent().await;
+    sleep(Duration::from_secs(10)).await;
+    cluster.objects.refuse_watches(true);
+    cluster.objects.fail_conversion(&boats(), false);
+    sleep(Duration::from_secs(60)).await;
+    // Keep the cache at the state that it has listed.
+    cluster.objects.fail_conversion(&boats(), true);
+    let mut boat = cluster.boat().await.unwrap();
+    boat["metadata"]["labels"] = json!({"busy": "yes"});
+    let target = Target::new(boats(), "ns", "boat");
+    cluster.objects.update(&target, boat.to_string().into(), &WriteOptions::default()).await.unwrap();
+    cluster.delete_owner("ns", Propagation::Background).await;
+    cluster.wait("the boat to go", async |c| c.boat().await.is_none().then_some(())).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dependent_that_cannot_be_deleted_delays_its_owner_only_if_it_blocks_it() {
+    let cluster = Cluster::start().await;
+    cluster.define_boats("boats").await;
+    cluster.create_owned_boat().await;
+    sleep(Duration::from_secs(10)).await;
+    cluster.delete_owner("ns", Propagation::Foreground).await;
+    cluster.objects.fail_writes(1, api::Status::forbidden(&boats().group_resource(), "boat", "denied"));
+    sleep(Duration::from_millis(1)).await;
+    assert!(cluster.api::<ConfigMap>().get_opt("owner").await.unwrap().is_none());
+}
