@@ -36,7 +36,7 @@ impl Controller {
         let mut unresolved = false;
         for owner in meta.owner_references.iter().flatten() {
             let state = self.state_of(meta, owner).await?;
-            if state == Some(plan::Owner::Absent) {
+            if state == Some(plan::Owner::Absent) || item.key.namespace.is_empty() {
                 self.report_elsewhere(item, meta, owner);
             }
             match state {
@@ -118,7 +118,7 @@ impl Controller {
         }
     }
 
-    /// Records a warning event if the owner is considered absent because it is in another namespace.
+    /// Records a warning event if the owner is in a namespace other than the dependent's.
     fn report_elsewhere(&self, item: &Item, meta: &ObjectMeta, owner: &OwnerReference) {
         let kind = self.graph.kind_of(owner);
         if !kind.is_some_and(|kind| self.graph.is_elsewhere(&kind, &owner.name, &owner.uid)) {

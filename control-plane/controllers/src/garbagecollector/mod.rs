@@ -122,13 +122,17 @@ impl Graph {
         }
     }
 
-    /// Looks up the API resource for an owner reference by group and kind, ignoring the version.
+    /// Looks up the API resource for an owner reference by group and kind, ignoring the version. As in
+    /// Kubernetes, the kind may be in lowercase.
     fn kind_of(&self, owner: &OwnerReference) -> Option<Arc<ApiResource>> {
         let group = discovery::group_of(&owner.api_version);
         let kinds = self.kinds.read();
+        let is_named = |kind: &str| {
+            kind == owner.kind || kind.bytes().map(|byte| byte.to_ascii_lowercase()).eq(owner.kind.bytes())
+        };
         let found = kinds
             .iter()
-            .find(|one| one.kind == owner.kind && one.resource.group == group && one.supports("get"));
+            .find(|one| one.resource.group == group && is_named(&one.kind) && one.supports("get"));
         found.cloned()
     }
 

@@ -341,3 +341,23 @@ async fn a_dependent_that_cannot_be_deleted_delays_its_owner_only_if_it_blocks_i
     sleep(Duration::from_millis(1)).await;
     assert!(cluster.api::<ConfigMap>().get_opt("owner").await.unwrap().is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lowercase_kind_names_an_owner_and_a_namespaced_owner_of_a_role_is_reported() {
+    let cluster = Cluster::start().await;
+    let owner = cluster.create::<ConfigMap>(json!({"metadata": {"name": "owner", "namespace": "ns"}})).await;
+    let owners =
+        json!([{"apiVersion": "v1", "kind": "configmap", "name": "owner", "uid": owner.metadata.uid}]);
+    let metadata = json!({"name": "cargo", "namespace": "ns", "ownerReferences": owners});
+    cluster.create::<ConfigMap>(json!({"metadata": metadata})).await;
+    sleep(Duration::from_secs(1)).await;
+    cluster.create::<ClusterRole>(json!({"metadata": {"name": "role", "ownerReferences": owners}})).await;
+    let report = async |c: &Cluster| {
+        let events = c.client.all::<k8s_openapi::api::core::v1::Event>().list().await.unwrap();
+        events.into_iter().find(|event| event.reason.as_deref() == Some("OwnerRefInvalidNamespace"))
+    };
+    assert_eq!(cluster.wait("an event", report).await.involved_object.name.as_deref(), Some("role"));
+    cluster.delete_owner("ns", Propagation::Background).await;
+    cluster.gone::<ConfigMap>("ns", "cargo").await;
+    cluster.client.all::<ClusterRole>().get("role").await.unwrap();
+}
