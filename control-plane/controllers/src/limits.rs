@@ -60,8 +60,8 @@ pub const MIRRORED_ADDRESSES: usize = 1_000;
 /// Maximum length of a ReplicaSet's revision history annotation. Matches upstream.
 pub const REVISION_HISTORY_CHARS: usize = 2_000;
 /// Delay before the content of a deleted namespace is removed. Manifests usually list their namespace first,
-/// and `kubectl delete -f` fails on each object that is already gone. Upstream waits five seconds.
-pub const NAMESPACE_DELETION_DELAY: Duration = Duration::from_secs(2);
+/// and `kubectl delete -f` fails on each object that is already gone. Matches upstream.
+pub const NAMESPACE_DELETION_DELAY: Duration = Duration::from_secs(5);
 /// Minimum interval between checks of a terminating namespace's remaining content.
 pub const NAMESPACE_RECHECK_MIN: Duration = Duration::from_secs(1);
 /// Maximum interval between those checks. Upstream waits 8 s for finalizers, and up to a minute after errors.

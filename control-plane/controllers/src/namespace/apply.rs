@@ -25,17 +25,21 @@ use crate::{
 const CONCURRENCY: usize = 8;
 
 impl Controller {
-    pub(super) async fn apply(&self, namespace: &Namespace) -> Result<After, Error> {
-        let remains = self.delete_content(refs::name(namespace)).await;
-        if remains.is_nothing() {
-            if_found(self.client.replace(&plan::without_finalizer(namespace), "finalize").await)?;
-            return Ok(After::Change);
+    pub(super) async fn apply(&self, mut namespace: Namespace) -> Result<After, Error> {
+        let remains = self.delete_content(refs::name(&namespace)).await;
+        // Other finalizers can keep an empty namespace, so its conditions must also report success.
+        let changed = plan::with_status(&namespace, &remains, clock::now());
+        if changed != namespace {
+            namespace = self.client.update_status(&changed).await?;
         }
-        let changed = plan::with_status(namespace, &remains, clock::now());
-        if changed != *namespace {
-            self.client.update_status(&changed).await?;
+        if !remains.is_nothing() {
+            return Ok(After::Delay(plan::recheck_delay(&namespace, clock::now())));
         }
-        Ok(After::Delay(plan::recheck_delay(namespace, clock::now())))
+        let finalized = plan::without_finalizer(&namespace);
+        if finalized != namespace {
+            if_found(self.client.replace(&finalized, "finalize").await)?;
+        }
+        Ok(After::Change)
     }
 
     async fn delete_content(&self, namespace: &str) -> RemainingContent {
@@ -85,21 +89,30 @@ impl Controller {
     async fn delete_all(&self, kind: &ApiResource, namespace: &str) -> Result<Vec<Bytes>, Status> {
         let objects = self.client.objects();
         let scope = Scope { resource: kind.resource.clone(), namespace: namespace.to_owned() };
-        let (found, _) = typed::list_all(&**objects, &scope, &ListOptions::default()).await?;
-        if found.is_empty() {
-            return Ok(found);
-        }
         let all = ListOptions::default();
         let body = typed::DeleteParams::background().body();
         let options = self.client.write_options();
-        if kind.supports("deletecollection") {
-            objects.delete_collection(&scope, &all, body, options).await?;
-        } else {
+        if !kind.supports("list") {
+            return objects.delete_collection(&scope, &all, body, options).await.map(|()| Vec::new());
+        }
+        let (found, _) = typed::list_all(&**objects, &scope, &all).await?;
+        if found.is_empty() {
+            return Ok(found);
+        }
+        // An aggregated API server may advertise a verb that it does not implement.
+        let is_unserved =
+            |status: &Status| status.is(Reason::NotFound) || status.is(Reason::MethodNotAllowed);
+        let is_deleted = kind.supports("deletecollection")
+            && match objects.delete_collection(&scope, &all, body.clone(), options).await {
+                Err(status) if !is_unserved(&status) => return Err(status),
+                outcome => outcome.is_ok(),
+            };
+        if !is_deleted {
             for object in found {
                 let object: Value = api::json::from_slice(&object).map_err(Status::internal)?;
                 let target = Target::new(kind.resource.clone(), namespace, meta::name(&object));
                 match objects.delete(&target, body.clone(), options).await {
-                    Err(status) if !status.is(Reason::NotFound) => return Err(status),
+                    Err(status) if !is_unserved(&status) => return Err(status),
                     Ok(_) | Err(_) => {}
                 }
             }
@@ -114,7 +127,7 @@ fn content(served: &Discovery) -> Vec<ApiResource> {
     // `events.k8s.io` serves the same objects as core Events.
     let is_content = |kind: &&ApiResource| {
         kind.namespaced
-            && kind.supports("list")
+            && (kind.supports("list") || kind.supports("deletecollection"))
             && kind.supports("delete")
             && kind.resource.group != "events.k8s.io"
     };

@@ -30,10 +30,9 @@ impl RemainingContent {
     }
 }
 
-/// Returns whether the namespace still has the `kubernetes` finalizer.
-pub(super) fn has_finalizer(namespace: &Namespace) -> bool {
-    let finalizers = namespace.spec.as_ref().and_then(|s| s.finalizers.as_ref());
-    finalizers.is_some_and(|f| f.iter().any(|f| f == FINALIZER))
+/// Returns whether the namespace has any finalizer in its spec. Its content is deleted until it has none.
+pub(super) fn has_finalizers(namespace: &Namespace) -> bool {
+    namespace.spec.iter().flat_map(|spec| &spec.finalizers).any(|finalizers| !finalizers.is_empty())
 }
 
 /// Returns the namespace without the `kubernetes` finalizer.

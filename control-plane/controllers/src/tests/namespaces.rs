@@ -32,7 +32,13 @@ async fn namespace_content_is_deleted_after_a_delay() {
     let cluster = Cluster::start().await;
     cluster.create::<ConfigMap>(json!({"metadata": {"name": "settings", "namespace": "ns"}})).await;
     cluster.client.all::<Namespace>().delete("ns").await.unwrap();
-    tokio::time::sleep(std::time::Duration::from_millis(900)).await;
+    cluster
+        .client
+        .all::<Namespace>()
+        .merge("ns", &json!({"metadata": {"labels": {"a": "b"}}}))
+        .await
+        .unwrap();
+    tokio::time::sleep(std::time::Duration::from_millis(4900)).await;
     cluster.api::<ConfigMap>().get("settings").await.unwrap();
 }
 
@@ -91,4 +97,26 @@ async fn quota_status_reports_usage() {
     // A manual status edit is reverted.
     cluster.merge_status::<ResourceQuota>("ns", "q", json!({"hard": {"cpu": "9"}})).await;
     used(json!({"secrets": "1", "cpu": "500m", "resourcequotas": "1"})).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_namespace_that_another_finalizer_keeps_is_emptied_and_says_so() {
+    for finalizers in [json!(["kubernetes", "example.com/hold"]), json!(["example.com/hold"])] {
+        let cluster = Cluster::without_leader().await;
+        let mut namespace = cluster.client.all::<Namespace>().get("ns").await.unwrap();
+        namespace.spec = serde_json::from_value(json!({"finalizers": finalizers})).unwrap();
+        cluster.client.replace(&namespace, "finalize").await.unwrap();
+        cluster.create::<ConfigMap>(json!({"metadata": {"name": "settings", "namespace": "ns"}})).await;
+        cluster.client.all::<Namespace>().delete("ns").await.unwrap();
+        // The server refuses to delete the collection, so each object is deleted separately.
+        let maps = client::typed::resource_of::<ConfigMap>().group_resource();
+        cluster.objects.fail_writes(1, api::Status::method_not_allowed(&maps, "deletecollection"));
+        let _namespaces = super::restricted::Running::only(&cluster.objects, "namespace");
+        let reported =
+            async |c: &Cluster| c.client.all::<Namespace>().get("ns").await.unwrap().status?.conditions;
+        assert!(
+            cluster.wait("conditions", reported).await.iter().all(|condition| condition.status == "False")
+        );
+        assert!(cluster.api::<ConfigMap>().list().await.unwrap().is_empty());
+    }
 }
