@@ -133,21 +133,29 @@ impl Controller {
         let quota = Quota::of(&tree);
         self.sources.wait_discovered().await;
         let mut used = quota.used().within(quota.spec_hard());
-        let mut ends = None;
+        // A resource that cannot be measured keeps its recorded usage. It must not prevent the other limits
+        // from taking effect.
+        let (mut ends, mut failure) = (None, None);
         for (resource, source) in self.sources.limited_by(&quota, item.resource.as_ref()) {
-            let measured = self.measure(object, &quota, &resource, &*source).await?;
-            measured.amounts.iter().for_each(|(name, amount)| used.set(name, amount));
-            ends = ends.into_iter().chain(measured.ends).min();
+            match self.measure(object, &quota, &resource, &*source).await {
+                Ok(measured) => {
+                    measured.amounts.iter().for_each(|(name, amount)| used.set(name, amount));
+                    ends = ends.into_iter().chain(measured.ends).min();
+                }
+                Err(error) => failure = Some(error),
+            }
         }
         if quota.spec_hard().names().any(is_extended) {
-            let extended = self.measure_extended(&quota, refs::namespace(object)).await?;
-            extended.iter().for_each(|(name, amount)| used.set(name, amount));
+            match self.measure_extended(&quota, refs::namespace(object)).await {
+                Ok(extended) => extended.iter().for_each(|(name, amount)| used.set(name, amount)),
+                Err(error) => failure = Some(error),
+            }
         }
         let differs = !quota.is_settled() || used != *quota.used();
         if differs {
             self.client.update_status(&with_status(object, &used)).await?;
         }
-        Ok((differs, ends.map_or(After::Change, after)))
+        failure.map_or(Ok((differs, ends.map_or(After::Change, after))), Err)
     }
 
     /// Measures a resource's usage. The measurement either is at least as recent as the ResourceQuota object,

@@ -361,3 +361,14 @@ async fn a_lowercase_kind_names_an_owner_and_a_namespaced_owner_of_a_role_is_rep
     cluster.gone::<ConfigMap>("ns", "cargo").await;
     cluster.client.all::<ClusterRole>().get("role").await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_quota_takes_effect_although_one_of_its_resources_cannot_be_listed() {
+    use k8s_openapi::api::core::v1::ResourceQuota;
+    let cluster = Cluster::with_unlisted_dependent().await;
+    let hard = json!({"count/boats.example.com": "1", "secrets": "5"});
+    cluster.add::<ResourceQuota>("q", json!({"hard": hard})).await;
+    let status =
+        cluster.wait("a status", async |c| c.api::<ResourceQuota>().get("q").await.unwrap().status).await;
+    assert_eq!(json!(status), json!({"hard": hard, "used": {"secrets": "0"}}));
+}
