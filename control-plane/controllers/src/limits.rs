@@ -42,6 +42,8 @@ pub const EXPECTATION_RECHECK: Duration = Duration::from_secs(5);
 pub const PROGRESS_DELAY: Duration = Duration::from_millis(250);
 /// Maximum endpoints per EndpointSlice. Matches upstream's default.
 pub const SLICE_ENDPOINTS: usize = 100;
+/// Requeue delay for a Service that has a pod whose node does not exist, in case the node is new.
+pub const MISSING_NODE_RECHECK: Duration = Duration::from_secs(5);
 /// Maximum addresses in an Endpoints object before truncation. Matches upstream.
 pub const ENDPOINTS_ADDRESSES: usize = 1_000;
 /// Maximum total number of ports across a Service's distinct port sets. Pods that map a named port to

@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
-use client::{Client, Error, ObjectKey, refs, typed::DeleteParams};
+use client::{Client, Error, ObjectKey, driver::After, refs, typed::DeleteParams};
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 
 use super::{
-    Controller,
+    Controller, backends,
     hints::{self, Topology},
     legacy, managed, slices,
 };
 use crate::{
+    limits,
     podcontrol::error_message,
-    pods::{Pod, node_name},
+    pods::{self, Pod, node_name},
     writes::if_found,
 };
 
@@ -21,8 +22,16 @@ impl Controller {
         &self,
         key: &ObjectKey,
         service: &Service,
-        pods: &[Arc<Pod>],
-    ) -> Result<(), Error> {
+        selected: &[Arc<Pod>],
+    ) -> Result<After, Error> {
+        // A pod on a deleted node keeps its last status until it is garbage collected.
+        let has_node = |pod: &Arc<Pod>| {
+            backends::publishes_not_ready(service)
+                || !backends::has_address(pod)
+                || pods::is_terminal(pod)
+                || self.nodes.by_name(node_name(pod)).is_some()
+        };
+        let (pods, stranded): (Vec<_>, Vec<_>) = selected.iter().cloned().partition(has_node);
         let nodes = if hints::is_automatic(service) {
             self.nodes.list()
         } else {
@@ -32,7 +41,7 @@ impl Controller {
         let (owned, foreign): (Vec<_>, Vec<_>) = managed::slices(&self.slices, slices::MANAGER, key)
             .into_iter()
             .partition(|slice| refs::is_controlled_by(&slice.metadata, refs::uid(service)));
-        let mut plan = slices::plan(service, pods, &owned, &topology);
+        let mut plan = slices::plan(service, &pods, &owned, &topology);
         // These are replaced, not adopted, because the garbage collector may be about to delete them.
         plan.delete.extend(foreign);
         if plan.left_out > 0 {
@@ -42,6 +51,11 @@ impl Controller {
             );
             self.recorder.warning(service, "TooManyPortSets", message);
         }
+        if let Some(pod) = stranded.first() {
+            let message = format!("Skipping Pod {}: Node {} not found", refs::name(&**pod), node_name(pod));
+            self.recorder.warning(service, "FailedToUpdateEndpointSlices", message);
+        }
+        self.report_hints(key, service, plan.has_hints);
         let result = self.write_slices(key, plan).await;
         if let Err(error) = &result
             && !error.is_conflict()
@@ -51,7 +65,26 @@ impl Controller {
                 format!("Error updating Endpoint Slices for Service {key}: {}", error_message(error));
             self.recorder.warning(service, "FailedToUpdateEndpointSlices", message);
         }
-        result
+        result.map(|()| {
+            if stranded.is_empty() { After::Change } else { After::Delay(limits::MISSING_NODE_RECHECK) }
+        })
+    }
+
+    /// Records an event when automatic topology hints start or stop, or cannot be set.
+    fn report_hints(&self, key: &ObjectKey, service: &Service, has_hints: bool) {
+        let is_automatic = hints::is_automatic(service);
+        if is_automatic && has_hints {
+            if self.hinted.lock().insert(key.clone()) {
+                self.recorder.normal(service, "TopologyAwareHintsEnabled", "Topology hints are enabled");
+            }
+        } else if self.hinted.lock().remove(key) || is_automatic {
+            let message = if is_automatic {
+                "Topology hints need ready nodes in two zones, a zone for each node, and enough endpoints"
+            } else {
+                "Topology hints are disabled"
+            };
+            self.recorder.warning(service, "TopologyAwareHintsDisabled", message);
+        }
     }
 
     async fn write_slices(&self, key: &ObjectKey, plan: slices::Plan) -> Result<(), Error> {
@@ -74,15 +107,25 @@ impl Controller {
     ) -> Result<(), Error> {
         let known = self.endpoints.get(key);
         let wanted = legacy::desired_endpoints(service, pods, known.as_deref());
-        match known {
+        let (reason, result) = match known {
             None => match self.client.create(&wanted).await {
                 // The cache is stale. The watch will trigger another reconcile.
-                Err(error) if error.is_already_exists() => Ok(()),
-                other => other.map(|_| _ = self.created.lock().insert(key.clone())),
+                Err(error) if error.is_already_exists() => return Ok(()),
+                other => {
+                    ("FailedToCreateEndpoint", other.map(|_| _ = self.created.lock().insert(key.clone())))
+                }
             },
-            Some(known) if *known == wanted => Ok(()),
-            Some(_) => self.client.update(&wanted).await.map(|_| ()),
+            Some(known) if *known == wanted => return Ok(()),
+            Some(_) => ("FailedToUpdateEndpoint", self.client.update(&wanted).await.map(drop)),
+        };
+        if let Err(error) = &result
+            && !error.is_conflict()
+            && !error.is_namespace_terminating()
+        {
+            let message = format!("Failed to write Endpoints {key}: {}", error_message(error));
+            self.legacy_recorder.warning(&wanted, reason, message);
         }
+        result
     }
 
     /// Deletes the Endpoints of a deleted Service. Endpoints that precede their Service, as in a restore, are

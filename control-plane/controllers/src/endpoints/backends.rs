@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::Ipv6Addr,
     sync::Arc,
 };
 
@@ -37,12 +38,21 @@ pub(super) fn families(service: &Service) -> Vec<&'static str> {
     if ip.contains(':') { vec!["IPv6"] } else { vec!["IPv4"] }
 }
 
-/// Returns the pod's IP address in the given IP family.
+/// Returns the pod's IP address in the given IP family, in canonical form.
 pub(super) fn address(pod: &Pod, family: &str) -> Option<String> {
-    let status = pod.status.as_ref()?;
-    let listed = status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str());
-    let mut all = listed.chain(status.pod_ip.as_deref()).filter(|ip| !ip.is_empty());
-    all.find(|ip| ip.contains(':') == (family == "IPv6")).map(str::to_owned)
+    let ip = addresses(pod).find(|ip| ip.contains(':') == (family == "IPv6"))?;
+    Some(ip.parse::<Ipv6Addr>().map_or_else(|_| ip.to_owned(), |ip| ip.to_string()))
+}
+
+pub(super) fn has_address(pod: &Pod) -> bool {
+    addresses(pod).next().is_some()
+}
+
+fn addresses(pod: &Pod) -> impl Iterator<Item = &str> {
+    let all = pod.status.iter().flat_map(|status| {
+        status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str()).chain(status.pod_ip.as_deref())
+    });
+    all.filter(|ip| !ip.is_empty())
 }
 
 /// Returns whether the pod is eligible to be an endpoint.

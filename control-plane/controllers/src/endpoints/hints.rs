@@ -66,21 +66,34 @@ impl Topology {
         topology
     }
 
-    /// Allocates `endpoints` endpoints to the zones. Returns `None` if some endpoints would be overloaded.
-    fn shares(&self, endpoints: usize) -> Option<BTreeMap<&str, u128>> {
-        let (count, total) = (endpoints as u128, self.cpu_millis.values().sum::<u128>());
-        if self.cpu_millis.len() < 2 {
+    /// Returns how many endpoints each zone gets, given the zone of each endpoint. An endpoint is lent to
+    /// another zone only if that clearly improves the balance. Returns `None` if there are too few endpoints
+    /// to avoid overloading some.
+    fn shares(&self, homes: &[&str]) -> Option<BTreeMap<String, u128>> {
+        let (count, total) = (homes.len() as u128, self.cpu_millis.values().sum::<u128>());
+        let least = |cpu: u128| (cpu * count * 100).div_ceil(total * LOAD_PERCENT_MAX);
+        if self.cpu_millis.len() < 2 || self.cpu_millis.values().map(|cpu| least(*cpu)).sum::<u128>() > count
+        {
             return None;
         }
-        let least = |cpu: u128| (cpu * count * 100).div_ceil(total * LOAD_PERCENT_MAX);
-        let mut shares: BTreeMap<&str, u128> =
-            self.cpu_millis.iter().map(|(zone, cpu)| (zone.as_str(), least(*cpu))).collect();
-        for _ in 0..count.checked_sub(shares.values().sum())? {
-            let (_, busiest) =
-                shares.iter_mut().max_by_key(|(zone, share)| self.cpu_millis[**zone] / **share)?;
-            *busiest += 1;
+        let mut shares: BTreeMap<String, u128> =
+            self.cpu_millis.keys().map(|zone| (zone.clone(), 0)).collect();
+        for home in homes {
+            *shares.entry((*home).to_owned()).or_default() += 1;
         }
-        Some(shares)
+        loop {
+            let surpluses = self.cpu_millis.iter().map(|(zone, cpu)| {
+                let fair = ((cpu * count) as f64 / total as f64).max(least(*cpu) as f64);
+                (shares[zone] as f64 - fair, zone)
+            });
+            let (surplus, lender) = surpluses.clone().max_by(|a, b| a.0.total_cmp(&b.0))?;
+            let (lowest, borrower) = surpluses.min_by(|a, b| a.0.total_cmp(&b.0))?;
+            if surplus.min(-lowest) < 0.5 || surplus.max(-lowest) < 1.0 {
+                return Some(shares);
+            }
+            *shares.get_mut(lender)? -= 1;
+            *shares.get_mut(borrower)? += 1;
+        }
     }
 }
 
@@ -117,8 +130,8 @@ pub(super) fn add<'a>(
 /// Assigns each endpoint to its own zone until that zone has its proportional share of endpoints. The
 /// remaining endpoints are assigned to zones that are below their share.
 fn assign_proportionally(topology: &Topology, mut ready: Vec<&mut Endpoint>) {
-    let all_in_zones = ready.iter().all(|endpoint| endpoint.zone.is_some());
-    let Some(mut shares) = topology.shares(ready.len()).filter(|_| all_in_zones) else { return };
+    let homes: Option<Vec<&str>> = ready.iter().map(|endpoint| endpoint.zone.as_deref()).collect();
+    let Some(mut shares) = homes.and_then(|homes| topology.shares(&homes)) else { return };
     // Sort, so that hints are stable across reconciles.
     ready.sort_by(|a, b| a.addresses.cmp(&b.addresses));
     for endpoint in &mut ready {
@@ -127,9 +140,9 @@ fn assign_proportionally(topology: &Topology, mut ready: Vec<&mut Endpoint>) {
             endpoint.hints = hints(endpoint.zone.clone(), None);
         }
     }
-    let wanted = shares.into_iter().flat_map(|(zone, share)| (0..share).map(move |_| zone));
+    let wanted = shares.iter().flat_map(|(zone, share)| (0..*share).map(move |_| zone));
     for (endpoint, zone) in ready.into_iter().filter(|endpoint| endpoint.hints.is_none()).zip(wanted) {
-        endpoint.hints = hints(Some(zone.to_owned()), None);
+        endpoint.hints = hints(Some(zone.clone()), None);
     }
 }
 
@@ -189,6 +202,8 @@ mod tests {
         check(&auto, &[("a", 4), ("b", 4)], "abA", "a b -");
         check(&auto, &[("a", 4), ("b", 4)], "aaab", "a a b b");
         check(&auto, &[("a", 12), ("b", 4)], "aabb", "a a b a");
+        check(&auto, &[("a", 4), ("b", 4)], "aaaabbb", "a a a a b b b");
+        check(&auto, &[("a", 4), ("b", 4)], "aaabbbb", "a a a b b b b");
         // No hints are set, because with hints the only endpoint in zone `b` would get half of the traffic
         // instead of a third.
         check(&auto, &[("a", 4), ("b", 4)], "aab", "- - -");

@@ -46,7 +46,6 @@ fn subsets(service: &Service, selected: &[Arc<Pod>]) -> (Vec<EndpointSubset>, bo
     let family = backends::families(service)[0];
     let mut groups: BTreeMap<Vec<Port>, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     let backends::Groups { by_ports, left_out } = backends::groups(service, selected, publish);
-    let (mut count, mut cut) = (0, left_out > 0);
     let has_ports = service.spec.iter().flat_map(|spec| &spec.ports).any(|ports| !ports.is_empty());
     for (ports, members) in by_ports {
         if ports.is_empty() && (has_ports || !backends::is_headless(service)) {
@@ -55,11 +54,6 @@ fn subsets(service: &Service, selected: &[Arc<Pod>]) -> (Vec<EndpointSubset>, bo
         let (mut ready, mut not_ready) = (Vec::new(), Vec::new());
         for pod in members {
             let Some(ip) = backends::address(pod, family) else { continue };
-            count += 1;
-            if count > limits::ENDPOINTS_ADDRESSES {
-                cut = true;
-                break;
-            }
             let address = EndpointAddress {
                 ip,
                 hostname: backends::hostname(service, pod),
@@ -68,10 +62,13 @@ fn subsets(service: &Service, selected: &[Arc<Pod>]) -> (Vec<EndpointSubset>, bo
             };
             if publish || pods::is_ready(pod) { ready.push(address) } else { not_ready.push(address) }
         }
-        if !ready.is_empty() || !not_ready.is_empty() {
-            groups.insert(ports, (ready, not_ready));
-        }
+        groups.insert(ports, (ready, not_ready));
     }
+    let mut room = limits::ENDPOINTS_ADDRESSES;
+    let mut cut = left_out > 0;
+    cut |= truncate(groups.values_mut().map(|(ready, _)| ready).collect(), &mut room);
+    cut |= truncate(groups.values_mut().map(|(_, not_ready)| not_ready).collect(), &mut room);
+    groups.retain(|_, (ready, not_ready)| !ready.is_empty() || !not_ready.is_empty());
     let subset = |(ports, (ready, not_ready)): (Vec<Port>, (Vec<EndpointAddress>, Vec<EndpointAddress>))| {
         EndpointSubset {
             addresses: sorted(ready),
@@ -80,6 +77,17 @@ fn subsets(service: &Service, selected: &[Arc<Pod>]) -> (Vec<EndpointSubset>, bo
         }
     };
     (groups.into_iter().map(subset).collect(), cut)
+}
+
+/// Shortens the lists in proportion until they fit in `room`, and subtracts what they use. Returns whether any
+/// address was dropped.
+fn truncate(lists: Vec<&mut Vec<EndpointAddress>>, room: &mut usize) -> bool {
+    let (total, available) = (lists.iter().map(|list| list.len()).sum::<usize>(), *room);
+    for list in lists {
+        list.truncate((list.len() * available).div_ceil(total.max(1)).min(*room));
+        *room -= list.len();
+    }
+    total > available
 }
 
 fn sorted(mut addresses: Vec<EndpointAddress>) -> Option<Vec<EndpointAddress>> {
@@ -117,5 +125,19 @@ mod tests {
                 serde_json::from_value(json!({"spec": {"clusterIP": "None", "ports": ports}})).unwrap();
             assert_eq!(subsets(&service, &pods).0.len(), count);
         }
+    }
+
+    #[test]
+    fn truncation_keeps_ready_addresses_in_canonical_form() {
+        let pod = |at: usize| {
+            let ready = json!({"type": "Ready", "status": if at < 1000 { "False" } else { "True" }});
+            let pod = json!({"status": {"podIP": format!("FD00:0::{at}"), "conditions": [ready]}});
+            Arc::new(serde_json::from_value(pod).unwrap())
+        };
+        let service = json!({"spec": {"ipFamilies": ["IPv6"], "ports": [{"port": 80}]}});
+        let pods: Vec<_> = (0..1001).map(pod).collect();
+        let (kept, cut) = subsets(&serde_json::from_value(service).unwrap(), &pods);
+        assert_eq!(kept[0].addresses.as_ref().unwrap()[0].ip, "fd00::1000");
+        assert_eq!((kept[0].not_ready_addresses.as_ref().unwrap().len(), cut), (999, true));
     }
 }

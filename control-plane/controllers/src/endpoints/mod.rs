@@ -48,6 +48,7 @@ const AUTOMATIC: &str = "automatic-hints";
 struct Controller {
     client: Client,
     recorder: Recorder,
+    legacy_recorder: Recorder,
     services: Informer<Service>,
     pods: Informer<Pod>,
     nodes: Informer<Node>,
@@ -59,6 +60,8 @@ struct Controller {
     /// The Services for which this controller has created Endpoints, or found them at startup. These can
     /// reach the cache after the deletion of their Service.
     created: Arc<Mutex<BTreeSet<ObjectKey>>>,
+    /// The Services that have automatic topology hints.
+    hinted: Mutex<BTreeSet<ObjectKey>>,
 }
 
 pub(crate) fn permissions() -> Permissions {
@@ -74,6 +77,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
         client: context.client.clone(),
         recorder: context.recorder("endpoint-slice-controller"),
+        legacy_recorder: context.recorder("endpoint-controller"),
         services: context.informers.get(),
         pods: pods::follow(&context.informers),
         nodes: context.informers.get(),
@@ -82,6 +86,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         written: Arc::default(),
         abandoned: Arc::default(),
         created: Arc::default(),
+        hinted: Mutex::default(),
     };
     controller.services.add_index(BY_SELECTOR, |service| match selector(service) {
         Some(selector) => label_index::selector_entry(refs::namespace(service), Some(selector)),
@@ -168,9 +173,8 @@ fn services_selecting(services: &Informer<Service>, pod: &Pod) -> Vec<ObjectKey>
 /// endpoints.
 fn affected_by_pod(services: &Informer<Service>, change: &Change<Pod>) -> Vec<ObjectKey> {
     // A pod without an address is not an endpoint.
-    let has_address =
-        |pod: &&Pod| ["IPv4", "IPv6"].iter().any(|family| backends::address(pod, family).is_some());
-    let [old, new] = [&change.old, &change.new].map(|pod| pod.as_deref().filter(has_address));
+    let [old, new] =
+        [&change.old, &change.new].map(|pod| pod.as_deref().filter(|pod| backends::has_address(pod)));
     if old.map(relevant_fields) == new.map(relevant_fields) {
         return Vec::new();
     }
@@ -227,6 +231,7 @@ impl Reconcile for Controller {
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(service) = self.services.get(key) else {
             self.written.forget(key);
+            self.hinted.lock().remove(key);
             self.remove_endpoints(key).await?;
             return Ok(After::Change);
         };
@@ -235,15 +240,15 @@ impl Reconcile for Controller {
         let Some(selector) = selector(&service) else {
             return Ok(After::Change);
         };
-        if refs::is_terminating(&*service) || spec.and_then(|s| s.type_.as_deref()) == Some("ExternalName") {
+        if spec.and_then(|s| s.type_.as_deref()) == Some("ExternalName") {
             return Ok(After::Change);
         }
         if !self.written.is_seen(key, self.slices.revision()) {
             return Ok(After::Delay(limits::EXPECTATION_RECHECK));
         }
         let selected = pods::labeled(&self.pods, &key.namespace, Some(selector));
-        self.apply_slices(key, &service, &selected).await?;
+        let of_slices = self.apply_slices(key, &service, &selected).await;
         self.apply_endpoints(key, &service, &selected).await?;
-        Ok(After::Change)
+        of_slices
     }
 }

@@ -38,6 +38,8 @@ pub(super) struct Plan {
     pub(super) delete: Vec<Arc<EndpointSlice>>,
     /// The number of pods omitted because the Service has too many distinct port sets.
     pub(super) left_out: usize,
+    /// Whether any endpoint has topology hints.
+    pub(super) has_hints: bool,
 }
 
 type Group = (&'static str, Vec<Port>);
@@ -67,7 +69,8 @@ pub(super) fn plan(
             wanted.insert((family, Vec::new()), Vec::new());
         }
     }
-    let mut plan = Plan { left_out: groups.left_out, ..Plan::default() };
+    let has_hints = wanted.values().flatten().any(|endpoint| endpoint.hints.is_some());
+    let mut plan = Plan { left_out: groups.left_out, has_hints, ..Plan::default() };
     let mut unused: BTreeMap<(String, Vec<Port>), Vec<Arc<EndpointSlice>>> = BTreeMap::new();
     for slice in existing {
         unused.entry((slice.address_type.clone(), slice_ports(slice))).or_default().push(slice.clone());
@@ -77,7 +80,25 @@ pub(super) fn plan(
         pack(service, &group, endpoints, own, &mut plan);
     }
     plan.delete.extend(unused.into_values().flatten());
+    reuse_obsolete(service, &mut plan);
+    // The garbage collector may be deleting the slices of a terminating Service, and would never finish.
+    if refs::is_terminating(service) {
+        plan.create.clear();
+    }
     plan
+}
+
+/// Turns the creation of one slice and the deletion of another into an update, which proxies see as one step.
+fn reuse_obsolete(service: &Service, plan: &mut Plan) {
+    for slice in std::mem::take(&mut plan.create) {
+        match plan.delete.iter().position(|old| old.address_type == slice.address_type) {
+            Some(at) => {
+                let metadata = metadata(service, &plan.delete.swap_remove(at).metadata);
+                plan.update.push(EndpointSlice { metadata, ..slice });
+            }
+            None => plan.create.push(slice),
+        }
+    }
 }
 
 /// Distributes endpoints with the same address family and ports across EndpointSlices. Existing endpoints
@@ -157,13 +178,22 @@ fn endpoint(service: &Service, pod: &Pod, address: String, zones: &HashMap<Strin
     }
 }
 
-/// Builds the desired slice, preserving server-assigned metadata.
 fn new_slice(
     service: &Service,
     group: &Group,
     endpoints: Vec<Endpoint>,
     known: &ObjectMeta,
 ) -> EndpointSlice {
+    EndpointSlice {
+        metadata: metadata(service, known),
+        address_type: group.0.to_owned(),
+        endpoints: Some(endpoints),
+        ports: Some(group.1.iter().map(slice_port).collect()),
+    }
+}
+
+/// Builds a slice's metadata. Of an existing slice, only the labels are replaced.
+fn metadata(service: &Service, known: &ObjectMeta) -> ObjectMeta {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.insert(SERVICE_NAME.to_owned(), refs::name(service).to_owned());
     labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
@@ -175,15 +205,10 @@ fn new_slice(
     if metadata.name.is_none() {
         metadata.generate_name = Some(format!("{}-", refs::name(service)));
         metadata.namespace.clone_from(&service.metadata.namespace);
+        metadata.owner_references = Some(vec![refs::controller_reference(service)]);
     }
     metadata.labels = Some(labels);
-    metadata.owner_references = Some(vec![refs::controller_reference(service)]);
-    EndpointSlice {
-        metadata,
-        address_type: group.0.to_owned(),
-        endpoints: Some(endpoints),
-        ports: Some(group.1.iter().map(slice_port).collect()),
-    }
+    metadata
 }
 
 /// Converts a port to its EndpointSlice form.
@@ -289,7 +314,22 @@ mod tests {
         assert_eq!(first.create.len(), 1);
         assert_eq!(plan(&service(), &[], &stored(&first), &Topology::default()), Plan::default());
         let with_pod = plan(&service(), &[pod(1, true)], &stored(&first), &Topology::default());
-        assert_eq!((with_pod.create.len(), with_pod.delete.len()), (1, 1));
+        assert_eq!((with_pod.create.len(), with_pod.update.len(), with_pod.delete.len()), (0, 1, 0));
+    }
+
+    #[test]
+    fn a_slice_keeps_its_other_owners() {
+        let pods = [pod(1, true)];
+        let mut slices = stored(&plan(&service(), &pods, &[], &Topology::default()));
+        Arc::make_mut(&mut slices[0]).metadata.owner_references.as_mut().unwrap().push(Default::default());
+        assert_eq!(plan(&service(), &pods, &slices, &Topology::default()), Plan::default());
+    }
+
+    #[test]
+    fn a_terminating_service_gets_no_new_slice() {
+        let mut service = service();
+        service.metadata.deletion_timestamp = Some(client::clock::time());
+        assert_eq!(plan(&service, &[pod(1, true)], &[], &Topology::default()), Plan::default());
     }
 
     #[test]

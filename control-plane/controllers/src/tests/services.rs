@@ -22,6 +22,7 @@ use super::{Cluster, keep, web};
 #[tokio::test(start_paused = true)]
 async fn a_service_follows_its_pods() {
     let cluster = Cluster::start().await.with_kubelet();
+    cluster.create::<Node>(json!({"metadata": {"name": "node"}})).await;
     let spec = json!({"clusterIP": "10.96.0.9", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]});
     cluster.add::<Service>("web", spec).await;
     cluster.create::<Deployment>(web(3)).await;
@@ -49,6 +50,7 @@ async fn a_service_follows_its_pods() {
 #[tokio::test(start_paused = true)]
 async fn pods_that_start_together_are_reported_together_and_the_last_at_once() {
     let cluster = Cluster::start().await;
+    cluster.create::<Node>(json!({"metadata": {"name": "node"}})).await;
     let spec = json!({"clusterIP": "10.96.0.9", "selector": {"app": "web"}, "ports": [{"port": 80}]});
     cluster.add::<Service>("web", spec).await;
     cluster.create::<Deployment>(web(40)).await;
@@ -159,5 +161,43 @@ async fn an_ingress_that_is_not_served_has_an_event_or_no_address() {
                 (ingress.status?.load_balancer?.ingress.unwrap_or_default().len() == count).then_some(())
             })
             .await;
+    }
+}
+
+impl Cluster {
+    async fn wait_for_endpoints(&self, count: usize) {
+        let matches = async |c: &Self| {
+            let slice = c.api::<EndpointSlice>().list().await.unwrap().pop()?;
+            (slice.endpoints.iter().flatten().count() == count).then_some(())
+        };
+        self.wait(&format!("{count} endpoints"), matches).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slices_omit_pods_without_a_node_and_follow_a_terminating_service() {
+    let cluster = Cluster::with_web(2).await;
+    let metadata = json!({"name": "web", "namespace": "ns", "finalizers": ["example.com/hold"]});
+    let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}]});
+    cluster.create::<Service>(json!({"metadata": metadata, "spec": spec})).await;
+    cluster.wait_for_endpoints(0).await;
+    cluster.create::<Node>(json!({"metadata": {"name": "node"}})).await;
+    cluster.wait_for_endpoints(2).await;
+    cluster.api::<Service>().delete("web").await.unwrap();
+    cluster.patch(json!({"spec": {"replicas": 3}})).await;
+    cluster.wait_for_endpoints(3).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_writes_and_missing_hints_are_reported() {
+    let cluster = Cluster::without_leader().await;
+    let annotations = json!({"service.kubernetes.io/topology-mode": "Auto"});
+    let metadata = json!({"name": "web", "namespace": "ns", "annotations": annotations});
+    cluster.create::<Service>(json!({"metadata": metadata, "spec": {"selector": {"app": "web"}}})).await;
+    let resource = client::typed::resource_of::<Endpoints>().group_resource();
+    cluster.objects.fail_writes(2, api::Status::forbidden(&resource, "web", "denied"));
+    let _slices = super::restricted::Running::only(&cluster.objects, "endpointslice");
+    for reason in ["FailedToUpdateEndpointSlices", "FailedToCreateEndpoint", "TopologyAwareHintsDisabled"] {
+        cluster.wait(reason, async |c| c.messages(reason).await.pop()).await;
     }
 }
