@@ -54,6 +54,9 @@ pub(super) fn plan(endpoints: &Endpoints, existing: &[Arc<EndpointSlice>]) -> Pl
     for (backends, ports) in subsets {
         let mut families: BTreeMap<&str, Vec<Endpoint>> = BTreeMap::new();
         let mut room = limits::MIRRORED_ADDRESSES;
+        // Ready addresses come first, so that they are the last to be skipped.
+        let mut backends: Vec<(Backend, bool)> = backends.into_iter().collect();
+        backends.sort_by_key(|(_, ready)| !ready);
         for (backend, ready) in backends {
             let Ok(ip) = backend.0.parse::<IpAddr>() else {
                 plan.invalid += 1;
@@ -261,6 +264,10 @@ mod tests {
             json!([{"ports": [{"name": "a", "port": 80}], "addresses": [{"ip": "10.0.0.1"}]},
                    {"ports": [{"name": "b", "port": 81}], "addresses": [{"ip": "10.0.0.1"}]}]),
             &["IPv4 80,81: 10.0.0.1"],
+        );
+        check(
+            json!([{"addresses": [{"ip": "10.0.0.2"}], "notReadyAddresses": [{"ip": "10.0.0.1"}]}]),
+            &["IPv4 : 10.0.0.2 !10.0.0.1"],
         );
         check(json!([]), &[]);
     }
