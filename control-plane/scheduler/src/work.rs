@@ -23,7 +23,7 @@ use crate::{
     bind::AssumedPod,
     caches::Caches,
     claims::Claims,
-    cluster::Cluster,
+    cluster::{Cluster, Slot},
     cycle::Scheduler,
     evict::{Evicted, Eviction},
     extender::ExtenderCall,
@@ -267,6 +267,19 @@ impl Work {
         let should_requeue =
             |pod: &Pod| pod.requirements.depends_on_other_nodes() || pod.object.is_some() || must_spread(pod);
         self.queue.requeue_matching(Instant::now(), |uid| self.waiting.get(uid).is_some_and(should_requeue));
+    }
+
+    /// Sets or clears a pending pod's nominated node, and requeues the pods that a previous nomination may
+    /// have kept off its node.
+    fn set_nomination(&mut self, pod: &Pod, slot: Option<Slot>) {
+        let before = self.cluster.nomination(&pod.uid);
+        self.cluster.withdraw(&pod.uid);
+        if let Some(slot) = slot {
+            self.cluster.nominate(pod, slot);
+        }
+        if before.is_some() && before != slot {
+            self.requeue(|other| other.priority <= pod.priority && other.uid != pod.uid);
+        }
     }
 
     /// Releases a pod's resources on its node.

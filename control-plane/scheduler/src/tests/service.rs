@@ -263,3 +263,25 @@ async fn a_pod_avoids_nodes_that_cannot_reach_its_volume() {
     let why = bind_claim(&api, "data", Decision::Node("n".to_owned())).await.unwrap_err();
     assert!(why.contains("pv \"v\" node affinity doesn't match node \"n\""), "{why}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_nomination_by_another_component_reserves_room_until_it_ends() {
+    for is_deleted in [false, true] {
+        let api = Api::start().await;
+        let pods = api.client.namespaced::<Pod>("ns");
+        let nominate = async |node: Option<&str>| {
+            pods.merge_status("high", &json!({"status": {"nominatedNodeName": node}})).await.unwrap();
+        };
+        api.pod("high", json!({"priority": 10, "nodeSelector": {"missing": "label"}})).await;
+        assert!(api.all_bound().await.is_empty());
+        nominate(Some("n")).await;
+        api.pod("low", json!({})).await;
+        assert!(api.all_bound().await.is_empty());
+        if is_deleted {
+            pods.delete_with("high", &client::DeleteParams::default().grace_period(0)).await.unwrap();
+        } else {
+            nominate(None).await;
+        }
+        assert_eq!(api.all_bound().await, ["low"]);
+    }
+}

@@ -11,7 +11,7 @@ use k8s_openapi::{api::core::v1::Pod as KubePod, apimachinery::pkg::apis::meta::
 use tokio::time::Instant;
 
 use super::Work;
-use crate::{bind::AssumedPod, pod::Pod, storage::Decision};
+use crate::{bind::AssumedPod, cluster::Slot, pod::Pod, storage::Decision};
 
 impl Work {
     /// Loads the initial state from all informers.
@@ -209,17 +209,23 @@ impl Work {
         if known != Some(scheduling_inputs(&pod)) || has_changed {
             self.queue.add(&pod.uid, pod.rank);
         }
-        // Use `nominatedNodeName` only when a pod is first seen. After that, the in-memory nomination is more
-        // current.
-        let nominated = match known {
-            None => self.cluster.slot_of(&pod.nominated),
-            // Renew the pod's nomination to its node, because the pod's requirements may have changed.
-            Some(_) => self.cluster.nomination(&pod.uid),
-        };
-        if let Some(slot) = nominated {
-            self.cluster.nominate(&pod, slot);
+        if !self.cluster.is_placed(&pod.uid) {
+            let nominated = self.nomination_after(&pod);
+            self.set_nomination(&pod, nominated);
         }
         self.waiting.insert(pod.uid.clone(), pod);
+    }
+
+    /// Returns a pending pod's nominated node after an update. The nomination in memory can be newer than
+    /// `nominatedNodeName`, so only a change of that field overrides it.
+    fn nomination_after(&self, pod: &Pod) -> Option<Slot> {
+        let before = self.waiting.get(&pod.uid).map_or("", |known| known.nominated.as_str());
+        let current = self.cluster.nomination(&pod.uid);
+        match pod.nominated.as_str() {
+            now if now == before => current,
+            "" => current.filter(|slot| self.cluster.nodes[*slot].name != before),
+            now => self.cluster.slot_of(now),
+        }
     }
 
     fn is_ours(&self, pod: &Pod) -> bool {
@@ -233,9 +239,10 @@ impl Work {
     }
 
     fn stop_waiting(&mut self, uid: &str) {
-        self.waiting.remove(uid);
         self.queue.remove(uid);
-        self.cluster.withdraw(uid);
+        if let Some(pod) = self.waiting.remove(uid) {
+            self.set_nomination(&pod, None);
+        }
     }
 }
 

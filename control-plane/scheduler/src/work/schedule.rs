@@ -108,7 +108,7 @@ impl Work {
     fn schedule(&mut self, pod: Pod, extender_result: Option<ExtenderResult>, round: &mut Round) {
         let scheduler = self.schedulers.get_mut(&pod.scheduler).expect("pending pods have a known profile");
         if let Err(reason) = scheduler.pre_enqueue(&pod, &self.cluster) {
-            self.cluster.withdraw(&pod.uid);
+            self.set_nomination(&pod, None);
             match &mut self.attempt {
                 Some(attempt) => attempt.refusal = reason.text.into_owned(),
                 None => self.defer_pod(&pod, &reason.text),
@@ -182,7 +182,12 @@ impl Work {
             Ok(reserved) => reserved,
             Err(why) => return self.refuse(&placed.pod, &Unschedulable::failed(why), round),
         };
-        self.cluster.withdraw(&uid);
+        if self.cluster.nomination(&uid) == Some(slot) {
+            // The pod takes the room that was reserved for it, so no other pod gains any.
+            self.cluster.withdraw(&uid);
+        } else {
+            self.set_nomination(&placed.pod, None);
+        }
         self.cluster.place(&placed.pod, &placed.node);
         self.cluster.storage.decide(&placed.claims);
         self.cluster.devices.assume(&placed.devices);
@@ -213,15 +218,17 @@ impl Work {
             self.queue.park(&pod.uid, Instant::now());
         }
         let scheduler = &self.schedulers[&pod.scheduler];
-        if refused.nodes > 0 && refused.stranded.is_none() {
+        if refused.nodes == 0 {
+            self.set_nomination(pod, None);
+        } else if refused.stranded.is_none() {
             let budgets = self.caches.budgets.list();
             match scheduler.post_filter(pod, refused, &budgets, &mut self.cluster) {
-                None => {}
+                None => self.set_nomination(pod, None),
                 Some(Ok(candidate)) => self.start_preemption(pod, candidate, round),
                 Some(Err(no_victims)) => {
                     why = format!("{why} preemption: {}", no_victims.why);
                     if !no_victims.keeps_waiting {
-                        self.cluster.withdraw(&pod.uid);
+                        self.set_nomination(pod, None);
                     }
                 }
             }
@@ -236,11 +243,11 @@ impl Work {
         victims.iter().for_each(|victim| self.cluster.mark_victim(&victim.uid));
         // Clear the nominations of lower-priority pods on this node and requeue them.
         for other in self.cluster.behind(pod, slot) {
-            self.cluster.withdraw(&other.uid);
+            self.set_nomination(&other, None);
             self.reporter.clear_nomination(&other);
             self.queue.add(&other.uid, other.rank);
         }
-        self.cluster.nominate(pod, slot);
+        self.set_nomination(pod, Some(slot));
         self.evicting += 1;
         round.evictions.push(Eviction {
             preemptor: pod.clone(),
