@@ -16,7 +16,7 @@ use client::{
     volumes::{self, BOUND_BY_CONTROLLER, SELECTED_NODE, annotation},
 };
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod as KubePod},
     resource::v1::ResourceClaim,
 };
 use serde_json::json;
@@ -24,14 +24,19 @@ use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::Instant,
 };
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
 
 use crate::{
     bind::AssumedPod,
     cached_pod::CachedPod,
-    limits::{CLAIM_POLL_MAX, CLAIM_POLL_MIN},
+    limits::{BIND_TIMEOUT, CLAIM_POLL_MAX, CLAIM_POLL_MIN},
     pod::Pod,
     storage::{Decision, volume_name},
 };
+
+/// Why a pod that was preempted before its binding is requeued.
+pub(crate) const PREEMPTED: &str = "preempted by a pod of higher priority";
 
 /// Updates a pod's claims before the pod is bound. The methods for ResourceClaims are in `reserve`.
 pub(crate) struct Claims {
@@ -44,6 +49,8 @@ pub(crate) struct Claims {
     /// Limits the concurrent writes of all pods.
     pub(crate) writes: Arc<Semaphore>,
     pub(crate) timeout: Duration,
+    /// Canceled when the pod is preempted. This ends waits, but not writes, whose outcome must be known.
+    pub(crate) preempted: CancellationToken,
 }
 
 impl Claims {
@@ -54,7 +61,23 @@ impl Claims {
         outcome.map_err(|why| format!("running PreBind plugin \"VolumeBinding\": binding volumes: {why}"))
     }
 
+    /// Sets or clears `nominatedNodeName`, which tells node autoscalers that a waiting pod needs the node.
+    /// A failure does not prevent the binding.
+    pub(crate) async fn nominate(&self, pod: &Pod, node: Option<&str>) {
+        let _permit = self.write_permit().await;
+        let patch = json!({"metadata": {"uid": pod.uid}, "status": {"nominatedNodeName": node}});
+        let pods = self.client.namespaced::<KubePod>(&pod.namespace);
+        if let Ok(Err(error)) = tokio::time::timeout(BIND_TIMEOUT, pods.merge_status(&pod.name, &patch)).await
+        {
+            debug!(pod = %pod.key(), error = chain(&error), "failed to update the nominated node");
+        }
+    }
+
+    /// Returns an error if the pod was preempted or deleted.
     pub(crate) fn check_alive(&self, pod: &Pod) -> Result<(), &'static str> {
+        if self.preempted.is_cancelled() {
+            return Err(PREEMPTED);
+        }
         let known = self.pods.find(&pod.namespace, &pod.name);
         known.filter(|known| known.is_alive(&pod.uid)).map(drop).ok_or("pod does not exist any more")
     }

@@ -11,7 +11,7 @@ use tracing::info;
 use crate::{
     bind::{self, AssumedPod},
     caches::Caches,
-    claims::Claims,
+    claims::{Claims, PREEMPTED},
     evict,
     extender::{Extender, ExtenderCall},
     profile::Profile,
@@ -141,7 +141,7 @@ impl Plugin for Scheduling {
             work.queue.tick(Instant::now());
             while bindings.len() < work.options.batches_max {
                 let round = work.schedule_batch(work.options.batch_pods_max.saturating_sub(unbound.len()));
-                claiming.extend(round.claiming.into_iter().map(|placed| prepare(work.claims(), placed)));
+                claiming.extend(round.claiming.into_iter().map(|(claims, placed)| prepare(claims, placed)));
                 extender_calls.extend(round.extender_call.map(ExtenderCall::run));
                 for (pod, key) in round.releases {
                     let writer = work.claims();
@@ -200,12 +200,22 @@ impl Plugin for Scheduling {
 /// has been written if one rejects the pod. Devices come last, because volume binding may take minutes and a
 /// written device allocation persists across a scheduler failover.
 async fn prepare(claims: Claims, mut placed: AssumedPod) -> (AssumedPod, Result<(), String>) {
-    let mut outcome = placed.reserved.pre_bind(&claims.client).await;
+    if placed.pod.nominated != placed.node {
+        claims.nominate(&placed.pod, Some(&placed.node)).await;
+    }
+    let mut outcome = tokio::select! {
+        biased;
+        () = claims.preempted.cancelled() => Err(PREEMPTED.to_owned()),
+        outcome = placed.reserved.pre_bind(&claims.client) => outcome,
+    };
     if outcome.is_ok() && !placed.claims.is_empty() {
         outcome = claims.bind(&placed).await;
     }
     if outcome.is_ok() {
         outcome = claims.reserve(&mut placed).await;
+    }
+    if outcome.is_err() {
+        claims.nominate(&placed.pod, None).await;
     }
     (placed, outcome)
 }

@@ -15,6 +15,7 @@ use client::{
 };
 use k8s_openapi::api::core::v1::Pod as KubePod;
 use tokio::{sync::Semaphore, time::Instant};
+use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use self::{gangs::Attempt, schedule::ExtenderState};
@@ -22,7 +23,7 @@ use crate::{
     Options,
     bind::AssumedPod,
     caches::Caches,
-    claims::Claims,
+    claims::{Claims, PREEMPTED},
     cluster::{Cluster, Slot},
     cycle::Scheduler,
     evict::{Evicted, Eviction},
@@ -59,6 +60,8 @@ pub(crate) struct Work {
     client: Client,
     /// Enforces [`Options::claiming_max`].
     claim_writes: Arc<Semaphore>,
+    /// The [`Claims::preempted`] token of each pod in PreBind, by UID.
+    pre_binds: HashMap<String, CancellationToken>,
     /// Number of preemptions in progress.
     evicting: usize,
 }
@@ -69,22 +72,13 @@ pub(crate) struct Round {
     /// Pods to bind.
     pub(crate) placed: Vec<AssumedPod>,
     /// Pods that need claim binding or PreBind plugins before they are bound.
-    pub(crate) claiming: Vec<AssumedPod>,
+    pub(crate) claiming: Vec<(Claims, AssumedPod)>,
     /// Pods to delete.
     pub(crate) evictions: Vec<Eviction>,
     /// ResourceClaims to release.
     pub(crate) releases: Vec<(Pod, ObjectKey)>,
     /// An extender call that must complete before the next pod is scheduled.
     pub(crate) extender_call: Option<ExtenderCall>,
-}
-
-impl Round {
-    /// Queues a placed pod for PreBind or for binding.
-    fn dispatch(&mut self, placed: AssumedPod) {
-        let must_wait = placed.has_claims() || !placed.reserved.is_empty();
-        let list = if must_wait { &mut self.claiming } else { &mut self.placed };
-        list.push(placed);
-    }
 }
 
 impl Work {
@@ -113,6 +107,7 @@ impl Work {
             extender_state: ExtenderState::No,
             waiting: HashMap::new(),
             uids: HashMap::new(),
+            pre_binds: HashMap::new(),
             evicting: 0,
         }
     }
@@ -139,7 +134,25 @@ impl Work {
             nodes: self.caches.nodes.clone(),
             writes: Arc::clone(&self.claim_writes),
             timeout: self.options.claims_timeout,
+            preempted: CancellationToken::new(),
         }
+    }
+
+    /// Queues a placed pod for PreBind or for binding.
+    fn dispatch(&mut self, placed: AssumedPod, round: &mut Round) {
+        if placed.has_claims() || !placed.reserved.is_empty() {
+            let claims = self.claims();
+            self.pre_binds.insert(placed.pod.uid.clone(), claims.preempted.clone());
+            round.claiming.push((claims, placed));
+        } else {
+            round.placed.push(placed);
+        }
+    }
+
+    fn report_preempted(&self, victim: &Pod, preemptor: &Pod, node: &str) {
+        self.metrics.victims.inc();
+        let message = format!("Preempted by pod {} on node {node}", preemptor.uid);
+        self.reporter.event(&preemptor.scheduler, victim, EventType::Normal, "Preempted", message);
     }
 
     /// Handles the results of deleting preemption victims.
@@ -148,17 +161,7 @@ impl Work {
         let Evicted { preemptor, node, victims } = evicted;
         for (victim, outcome) in victims {
             match outcome {
-                Ok(()) => {
-                    self.metrics.victims.inc();
-                    let message = format!("Preempted by pod {} on node {node}", preemptor.uid);
-                    self.reporter.event(
-                        &preemptor.scheduler,
-                        &victim,
-                        EventType::Normal,
-                        "Preempted",
-                        message,
-                    );
-                }
+                Ok(()) => self.report_preempted(&victim, &preemptor, &node),
                 Err(error) => {
                     let error = client::error::chain(&error);
                     warn!(pod = %victim.key(), preemptor = %preemptor.key(), error, "a pod could not be preempted");
@@ -189,6 +192,9 @@ impl Work {
         if self.cluster.devices.settle(&placed.devices) {
             self.devices_changed();
         }
+        // The pod may have been preempted after its last check.
+        let is_preempted = self.pre_binds.remove(&placed.pod.uid).is_some_and(|token| token.is_cancelled());
+        let outcome = if is_preempted { Err(PREEMPTED.to_owned()) } else { outcome };
         let Err(why) = outcome else { return Some(placed) };
         self.metrics.record_attempt(Outcome::Error, placed.begun.elapsed());
         let pod = &placed.pod;

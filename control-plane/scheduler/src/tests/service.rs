@@ -220,6 +220,7 @@ async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), Str
         nodes: caches.nodes,
         writes: Arc::new(tokio::sync::Semaphore::new(1)),
         timeout: Duration::from_secs(60),
+        preempted: CancellationToken::new(),
     };
     let placed = AssumedPod {
         first_tried: tokio::time::Instant::now(),
@@ -284,4 +285,32 @@ async fn a_nomination_by_another_component_reserves_room_until_it_ends() {
         }
         assert_eq!(api.all_bound().await, ["low"]);
     }
+}
+
+/// Creates the pod `db` and waits until it needs only a volume that is never provisioned.
+async fn wait_for_provisioner(api: &Api) {
+    api.create::<StorageClass>(json!({"metadata": {"name": "slow"}, "provisioner": "example.com/slow",
+        "volumeBindingMode": "WaitForFirstConsumer"}))
+        .await;
+    let claim =
+        json!({"metadata": {"name": "data", "namespace": "ns"}, "spec": {"storageClassName": "slow"}});
+    api.create::<PersistentVolumeClaim>(claim).await;
+    api.pod("db", json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]})).await;
+    let claims = api.client.namespaced::<PersistentVolumeClaim>("ns");
+    api.wait("the selected node", async |_| claims.get("data").await.unwrap().metadata.annotations).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_victim_that_waits_for_its_volume_is_requeued_instead_of_deleted() {
+    let api = Api::start().await;
+    wait_for_provisioner(&api).await;
+    assert_eq!(api.get_pod("db").await.status.unwrap().nominated_node_name.as_deref(), Some("n"));
+    api.pod("high", json!({"priority": 10})).await;
+    assert_eq!(api.all_bound().await, ["high"]);
+    api.event("Preempted", "on node n").await;
+    let victim = api.get_pod("db").await;
+    assert_eq!(
+        (victim.metadata.deletion_timestamp, victim.status.unwrap().nominated_node_name),
+        (None, None)
+    );
 }

@@ -93,7 +93,7 @@ impl Work {
             gone.iter().for_each(|placed| self.revert_placement(placed));
         }
         if attempt.held.len() >= attempt.missing {
-            attempt.held.into_iter().for_each(|placed| round.dispatch(placed));
+            attempt.held.into_iter().for_each(|placed| self.dispatch(placed, round));
             // The minimum is met, so the remaining members are scheduled individually.
             attempt
                 .members

@@ -193,7 +193,7 @@ impl Work {
         self.cluster.devices.assume(&placed.devices);
         match &mut self.attempt {
             Some(attempt) => attempt.held.push(placed),
-            None => round.dispatch(placed),
+            None => self.dispatch(placed, round),
         }
     }
 
@@ -239,8 +239,16 @@ impl Work {
     }
 
     fn start_preemption(&mut self, pod: &Pod, candidate: Candidate, round: &mut Round) {
-        let Candidate { slot, victims } = candidate;
+        let Candidate { slot, mut victims } = candidate;
+        let node = self.cluster.nodes[slot].name.clone();
         victims.iter().for_each(|victim| self.cluster.mark_victim(&victim.uid));
+        // A victim in PreBind has never run, so it is requeued instead of deleted.
+        victims.retain(|victim| {
+            let Some(token) = self.pre_binds.get(&victim.uid) else { return true };
+            token.cancel();
+            self.report_preempted(victim, pod, &node);
+            false
+        });
         // Clear the nominations of lower-priority pods on this node and requeue them.
         for other in self.cluster.behind(pod, slot) {
             self.set_nomination(&other, None);
@@ -249,10 +257,6 @@ impl Work {
         }
         self.set_nomination(pod, Some(slot));
         self.evicting += 1;
-        round.evictions.push(Eviction {
-            preemptor: pod.clone(),
-            node: self.cluster.nodes[slot].name.clone(),
-            victims,
-        });
+        round.evictions.push(Eviction { preemptor: pod.clone(), node, victims });
     }
 }
