@@ -141,3 +141,15 @@ async fn pre_enqueue_holds_a_pod_and_its_gang_back() {
     assert_eq!([api.bound("free").await, api.bound("held").await], ["n", "n"]);
     assert!(begin.elapsed().as_secs() < 60, "a parked pod would be tried after five minutes anyway");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_is_deleted_during_pre_bind_releases_resources() {
+    let (api, _) = Scripted::start().await;
+    api.pod("hangs", json!({})).await;
+    let pods = api.client.namespaced::<Pod>("ns");
+    pods.merge("hangs", &json!({"metadata": {"finalizers": ["example.com/keep"]}})).await.unwrap();
+    assert!(api.all_bound().await.is_empty());
+    api.pod("plain", json!({})).await;
+    pods.delete_with("hangs", &client::DeleteParams::default()).await.unwrap();
+    assert_eq!(api.all_bound().await, ["plain"]);
+}

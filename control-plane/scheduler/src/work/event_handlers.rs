@@ -152,6 +152,8 @@ impl Work {
             }
         } else {
             self.stop_waiting(&pod.uid);
+            // An assumed pod that is being deleted can no longer be bound.
+            self.release(&pod.uid);
         }
     }
 
