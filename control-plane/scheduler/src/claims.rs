@@ -95,9 +95,11 @@ impl Claims {
         let since = Instant::now();
         loop {
             self.check_alive(&placed.pod)?;
+            let node = self.nodes.by_name(&placed.node);
+            let node = node.ok_or_else(|| format!("failed to get node {:?}: not found", placed.node))?;
             let mut are_bound = true;
             for ((key, decision), revision) in placed.claims.iter().zip(&written) {
-                are_bound &= self.is_bound(key, decision, *revision, &placed.node)?;
+                are_bound &= self.is_bound(key, decision, *revision, &node)?;
             }
             if are_bound {
                 return Ok(());
@@ -152,7 +154,7 @@ impl Claims {
         key: &ObjectKey,
         decision: &Decision,
         written: u64,
-        node: &str,
+        node: &Node,
     ) -> Result<bool, String> {
         let claim =
             self.claims.get(key).ok_or_else(|| format!("persistentvolumeclaim {:?} not found", key.name))?;
@@ -178,16 +180,14 @@ impl Claims {
     }
 
     /// Checks the node affinity of the bound volume, which may differ from the selected one.
-    fn is_reached(&self, claim: &PersistentVolumeClaim, node: &str) -> Result<bool, String> {
+    fn is_reached(&self, claim: &PersistentVolumeClaim, node: &Node) -> Result<bool, String> {
         let name = volume_name(claim);
         // The PV cache may lag behind the PVC cache.
         let Some(volume) = self.volumes.by_name(name) else { return Ok(false) };
-        let found =
-            self.nodes.by_name(node).ok_or_else(|| format!("failed to get node {node:?}: not found"))?;
-        if volumes::reaches(&volume, found.metadata.labels.as_ref().unwrap_or(&Default::default())) {
+        if volumes::reaches(&volume, node.metadata.labels.as_ref().unwrap_or(&Default::default())) {
             return Ok(true);
         }
-        let why = "no matching NodeSelectorTerms";
+        let (node, why) = (refs::name(node), "no matching NodeSelectorTerms");
         Err(format!("pv {name:?} node affinity doesn't match node {node:?}: {why}"))
     }
 }

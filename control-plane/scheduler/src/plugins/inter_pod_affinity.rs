@@ -138,7 +138,7 @@ impl InterPodAffinity {
             matches_own_affinity: is_wanted(pod, pod, &cluster.namespaces),
         };
         for Group { example: other, counts, .. } in related_groups(pod, cluster).into_values() {
-            for (slot, count) in counts {
+            for (slot, count) in counts.iter().filter(|(slot, _)| cluster.nodes[**slot].known) {
                 let (node, namespaces) = (&cluster.nodes[*slot], &cluster.namespaces);
                 let moved = Move { incoming: pod, other, node, namespaces, by: i64::from(*count) };
                 prepared.count(&moved);

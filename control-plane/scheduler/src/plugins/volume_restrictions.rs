@@ -36,7 +36,7 @@ pub fn prepare(pod: &Requirements, cluster: &Cluster) -> Option<Box<dyn Prepared
         return None;
     }
     let mut exclusive = Exclusive { claims, users: 0 };
-    let placed = cluster.nodes.iter().flat_map(Node::requirements);
+    let placed = cluster.nodes.iter().filter(|node| node.known).flat_map(Node::requirements);
     let users = placed.filter(|other| exclusive.is_user(pod, other)).count();
     exclusive.users = i64::try_from(users).unwrap_or(i64::MAX);
     Some(Box::new(exclusive))

@@ -314,3 +314,26 @@ async fn a_victim_that_waits_for_its_volume_is_requeued_instead_of_deleted() {
         (None, None)
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_stops_waiting_for_its_volume_when_its_node_is_deleted() {
+    let api = Api::start().await;
+    wait_for_provisioner(&api).await;
+    api.client.all::<Node>().delete_with("n", &client::DeleteParams::default()).await.unwrap();
+    api.event("FailedScheduling", "failed to get node \"n\"").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pods_of_a_deleted_node_no_longer_repel_others() {
+    let api = Api::start().await;
+    let labels = json!({"kubernetes.io/hostname": "n"});
+    api.create::<Node>(json!({"metadata": {"name": "old", "labels": labels}})).await;
+    api.pod("first", json!({"nodeName": "old"})).await;
+    let terms = json!([{"topologyKey": "kubernetes.io/hostname", "labelSelector": {}}]);
+    let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}});
+    assert_eq!(api.all_bound().await, ["first"]);
+    api.pod("second", json!({"affinity": affinity})).await;
+    assert_eq!(api.all_bound().await, ["first"]);
+    api.client.all::<Node>().delete_with("old", &client::DeleteParams::default()).await.unwrap();
+    assert_eq!(api.all_bound().await, ["first", "second"]);
+}

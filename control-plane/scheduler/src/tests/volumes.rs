@@ -159,6 +159,9 @@ fn exclusive_claims_and_node_volume_limits_are_enforced() {
         second.contains("2 node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod"),
         "{second}"
     );
+    cluster.remove_node("a");
+    volume(&mut cluster.storage, "v", "b", json!({}));
+    assert_eq!(choose(&mut scheduler, &mut cluster, &with_claims("q", &["data"])).as_deref(), Ok("b"));
 
     let mut cluster = two_nodes();
     let drivers = json!({"metadata": {"name": "a"}, "spec": {"drivers": [

@@ -56,6 +56,8 @@ impl Work {
             }
             None => {
                 self.cluster.remove_node(&key.name);
+                // A topology domain may be gone, and the node's pods no longer count.
+                self.requeue_dependent_pods();
                 false
             }
         };
