@@ -58,7 +58,12 @@ impl SubQueue {
 struct QueuedPod {
     place: SubQueue,
     priority: i64,
+    /// Orders pods of equal priority by when they were added or last failed.
+    order: u64,
+    /// Number of attempts that found no node.
     failures: u32,
+    /// Number of consecutive attempts that ended with an error.
+    errors: u32,
     /// Set if a relevant cluster event occurred while the pod was being scheduled. The pod then goes to the
     /// backoff queue instead of being parked as unschedulable.
     needs_requeue: bool,
@@ -96,10 +101,19 @@ impl Queue {
                 }
             }
             None => {
-                let place = SubQueue::Taken;
+                self.next += 1;
+                let (place, order) = (SubQueue::Taken, self.next);
                 self.waiting.insert(
                     uid.to_owned(),
-                    QueuedPod { place, priority, failures: 0, needs_requeue: false, since: None },
+                    QueuedPod {
+                        place,
+                        priority,
+                        order,
+                        failures: 0,
+                        errors: 0,
+                        needs_requeue: false,
+                        since: None,
+                    },
                 );
                 self.activate(uid);
             }
@@ -128,9 +142,8 @@ impl Queue {
         if let SubQueue::Active { rank } = waiting.place {
             self.active.remove(&rank);
         }
-        self.next += 1;
         // Bitwise NOT reverses the order like negation, but cannot overflow.
-        let rank = (!waiting.priority, self.next);
+        let rank = (!waiting.priority, waiting.order);
         waiting.place = SubQueue::Active { rank };
         waiting.needs_requeue = false;
         self.active.insert(rank, uid.to_owned());
@@ -150,7 +163,7 @@ impl Queue {
 
     /// Whether the pod has had a failed attempt.
     pub fn has_failed(&self, uid: &str) -> bool {
-        self.waiting.get(uid).is_some_and(|waiting| waiting.failures > 0)
+        self.waiting.get(uid).is_some_and(|waiting| waiting.failures > 0 || waiting.errors > 0)
     }
 
     /// The next pod to place.
@@ -171,19 +184,25 @@ impl Queue {
     /// Parks an unschedulable pod until the cluster changes.
     pub fn park(&mut self, uid: &str, now: Instant) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
-        if waiting.needs_requeue {
-            return self.retry(uid, now);
-        }
+        self.next += 1;
+        waiting.order = self.next;
         waiting.failures += 1;
-        waiting.place = SubQueue::Parked { since: now };
+        waiting.errors = 0;
+        waiting.place = if waiting.needs_requeue {
+            SubQueue::BackingOff { until: now + self.backoff.delay(waiting.failures) }
+        } else {
+            SubQueue::Parked { since: now }
+        };
         self.due = earlier(self.due, waiting.place.due());
     }
 
     /// Requeues a pod with backoff, such as after a failed binding.
     pub fn retry(&mut self, uid: &str, now: Instant) {
         let Some(waiting) = self.waiting.get_mut(uid) else { return };
-        waiting.failures += 1;
-        waiting.place = SubQueue::BackingOff { until: now + self.backoff.delay(waiting.failures) };
+        self.next += 1;
+        waiting.order = self.next;
+        waiting.errors += 1;
+        waiting.place = SubQueue::BackingOff { until: now + self.backoff.delay(waiting.errors) };
         self.due = earlier(self.due, waiting.place.due());
     }
 
@@ -221,7 +240,6 @@ impl Queue {
                 later => self.due = earlier(self.due, later),
             }
         }
-        due.sort();
         for uid in due {
             self.activate(&uid);
         }
@@ -272,6 +290,29 @@ mod tests {
         queue.pop();
         queue.requeue(start);
         queue.park("a", start);
+        assert_eq!(queue.tick(start), Some(start + BACKOFF.first()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requeued_pods_keep_their_order() {
+        let (mut queue, start) = (Queue::new(BACKOFF), Instant::now());
+        for uid in ["b", "c", "a"] {
+            queue.add(uid, 0);
+            queue.pop();
+            queue.park(uid, start);
+        }
+        queue.add("new", 0);
+        queue.tick(start + PARKED_MAX);
+        assert_eq!(std::iter::from_fn(|| queue.pop()).collect::<Vec<_>>(), ["b", "c", "a", "new"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_backoff_after_an_error_ignores_unschedulable_attempts() {
+        let (mut queue, start) = (Queue::new(BACKOFF), Instant::now());
+        queue.add("a", 0);
+        queue.pop();
+        (0..5).for_each(|_| queue.park("a", start));
+        queue.retry("a", start);
         assert_eq!(queue.tick(start), Some(start + BACKOFF.first()));
     }
 

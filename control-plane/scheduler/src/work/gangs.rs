@@ -121,9 +121,11 @@ impl Work {
             format!("pod group {group} cannot place its minMember of {min_member} pods together: {refusal}");
         for uid in members {
             if let Some(pod) = self.waiting.get(&uid).cloned() {
-                self.defer_pod(&pod, &why);
                 if has_failed {
                     self.queue.retry(&uid, Instant::now());
+                    self.reporter.unscheduled(&pod, "Unschedulable", &why, "");
+                } else {
+                    self.defer_pod(&pod, &why);
                 }
             }
         }
