@@ -6,6 +6,7 @@ use api::Status;
 use async_trait::async_trait;
 use client::{Client, ObjectKey};
 use futures::{FutureExt as _, StreamExt, future::join_all, stream};
+use tracing::warn;
 
 use crate::{
     devices::Reservation,
@@ -34,9 +35,10 @@ pub struct Binding<'a> {
     pub node: &'a str,
 }
 
-/// The extender or plugin that binds a pod.
+/// The extenders or plugin that bind a pod.
 pub(crate) enum BoundBy {
-    Extender(Arc<Extender>),
+    /// Extenders in order, and the plugin to use if all of them fail and are ignorable.
+    Extenders(Vec<Arc<Extender>>, Option<Arc<dyn Binder>>),
     Plugin(Arc<dyn Binder>),
 }
 
@@ -70,7 +72,9 @@ pub(crate) async fn bind(client: Client, all: Vec<AssumedPod>) -> Vec<(AssumedPo
     let mut others = Vec::new();
     for placed in all {
         match &placed.binder {
-            BoundBy::Extender(extender) => others.push(by_extender(Arc::clone(extender), placed)),
+            BoundBy::Extenders(extenders, plugin) => {
+                others.push(by_extenders(client.clone(), extenders.clone(), plugin.clone(), placed))
+            }
             BoundBy::Plugin(binder) => match batches.iter().position(|(one, _)| Arc::ptr_eq(one, binder)) {
                 Some(at) => batches[at].1.push(placed),
                 None => batches.push((Arc::clone(binder), vec![placed])),
@@ -83,12 +87,25 @@ pub(crate) async fn bind(client: Client, all: Vec<AssumedPod>) -> Vec<(AssumedPo
     }
     let others = stream::iter(others).buffer_unordered(EXTENDER_BINDINGS_MAX).collect::<Vec<_>>();
     let (ours, others) = tokio::join!(join_all(ours), others);
-    ours.into_iter().flatten().chain(others).collect()
+    ours.into_iter().chain(others).flatten().collect()
 }
 
-async fn by_extender(extender: Arc<Extender>, placed: AssumedPod) -> (AssumedPod, Result<(), Status>) {
-    let outcome = extender.bind(&placed.pod, &placed.node).await.map_err(Status::unavailable);
-    (placed, outcome)
+async fn by_extenders(
+    client: Client,
+    extenders: Vec<Arc<Extender>>,
+    plugin: Option<Arc<dyn Binder>>,
+    placed: AssumedPod,
+) -> Vec<(AssumedPod, Result<(), Status>)> {
+    for extender in extenders {
+        match extender.bind(&placed.pod, &placed.node).await {
+            Err(why) if extender.ignorable => warn!(why, "ignorable extender failed"),
+            outcome => return vec![(placed, outcome.map_err(Status::unavailable))],
+        }
+    }
+    match plugin {
+        Some(binder) => by_plugin(client, binder, vec![placed]).await,
+        None => vec![(placed, Err(Status::internal("no Bind plugin binds the pod")))],
+    }
 }
 
 async fn by_plugin(

@@ -237,13 +237,7 @@ impl Work {
                     if !why.is(Reason::NotFound) && !why.is(Reason::Conflict) {
                         warn!(pod = %pod.key(), %node, %why, "binding was refused");
                         let message = format!("Binding rejected: {}", why.message);
-                        // After a timeout or a server error, the binding may still have succeeded.
-                        if matches!(why.code, 400 | 403 | 422) {
-                            self.reporter.unscheduled(&pod, "SchedulerError", &message, "");
-                        } else {
-                            let (kind, reason) = (EventType::Warning, "FailedScheduling");
-                            self.reporter.event(&pod.scheduler, &pod, kind, reason, message);
-                        }
+                        self.reporter.unscheduled(&pod, "SchedulerError", &message, "");
                     }
                 }
             }

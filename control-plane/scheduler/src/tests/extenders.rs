@@ -90,3 +90,14 @@ async fn an_extender_that_fails_holds_pods_back_unless_it_may_be_ignored() {
     api.pod("p", json!({})).await;
     assert_eq!(api.bound("p").await, "n");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_binding_is_reported_unless_the_extender_may_be_ignored() {
+    let (api, _) = start(json!({"bindVerb": "missing"})).await;
+    api.pod("p", json!({})).await;
+    let conditions = api.wait("a condition", async |api| api.get_pod("p").await.status?.conditions).await;
+    assert_eq!(conditions[0].reason.as_deref(), Some("SchedulerError"));
+    let (api, _) = start(json!({"bindVerb": "missing", "ignorable": true})).await;
+    api.pod("p", json!({})).await;
+    assert_eq!(api.bound("p").await, "n");
+}

@@ -12,7 +12,7 @@ use crate::{
     cluster::Slot,
     cycle::Unschedulable,
     evict::Eviction,
-    extender::{ExtenderCall, Verdict},
+    extender::{Extender, ExtenderCall, Verdict},
     framework::ClaimReservations,
     limits::ROUND_MAX,
     metrics::Outcome,
@@ -153,10 +153,15 @@ impl Work {
     fn place(&mut self, pod: Pod, slot: Slot, (first_tried, begun): (Instant, Instant), round: &mut Round) {
         let (node, uid) = (&self.cluster.nodes[slot], pod.uid.clone());
         let scheduler = &self.schedulers[&pod.scheduler];
-        let extender =
-            self.options.extenders.iter().find(|one| one.bind_verb.is_some() && one.is_interested(&pod));
-        let extender = extender.map(Arc::clone).map(BoundBy::Extender);
-        let Some(binder) = extender.or_else(|| scheduler.binder(&pod).map(BoundBy::Plugin)) else {
+        let binds = |one: &&Arc<Extender>| one.bind_verb.is_some() && one.is_interested(&pod);
+        let extenders: Vec<_> = self.options.extenders.iter().filter(binds).cloned().collect();
+        let plugin = scheduler.binder(&pod);
+        let binder = if extenders.is_empty() {
+            plugin.map(BoundBy::Plugin)
+        } else {
+            Some(BoundBy::Extenders(extenders, plugin))
+        };
+        let Some(binder) = binder else {
             return self.refuse(
                 &pod,
                 &Unschedulable::failed("no Bind plugin binds the pod".to_owned()),
