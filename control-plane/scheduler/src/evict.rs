@@ -56,6 +56,7 @@ async fn delete(client: &Client, victim: &Pod, scheduler: &str) -> Result<(), Er
     let now = client::clock::time();
     let condition = json!({
         "type": "DisruptionTarget", "status": "True", "reason": PREEMPTED, "lastTransitionTime": now,
+        "observedGeneration": victim.generation,
         "message": format!("{scheduler}: preempting to accommodate a higher priority pod"),
     });
     let patch = json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});

@@ -179,6 +179,8 @@ pub struct Pod {
     /// The pod's scheduling constraints.
     #[doc(hidden)]
     pub requirements: Arc<Requirements>,
+    /// `metadata.generation`.
+    pub(crate) generation: Option<i64>,
     /// The QueueSort rank of a pending pod.
     pub(crate) rank: i64,
     /// The full Pod object. Only set while the pod is pending and a plugin in its profile reads objects.
@@ -234,6 +236,7 @@ impl Pod {
             },
             has_extended_claim: status.is_some_and(|status| status.extended_resource_claim_status.is_some()),
             requirements: Arc::new(requirements(pod, spec, &namespace)),
+            generation: meta.generation,
             rank: 0,
             object: None,
             namespace,

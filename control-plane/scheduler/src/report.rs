@@ -157,7 +157,10 @@ fn changes(known: &CachedPod, report: &Report) -> Option<Value> {
     let mut status = json!({});
     let reported = known.unscheduled.as_deref();
     if let Some((reason, why)) = &report.condition
-        && reported.is_none_or(|reported| reported.message.as_ref() != Some(why))
+        && reported.is_none_or(|reported| {
+            reported.message.as_ref() != Some(why)
+                || reported.observed_generation != known.metadata.generation
+        })
     {
         let since = reported
             .and_then(|reported| reported.last_transition_time.clone())
@@ -169,4 +172,22 @@ fn changes(known: &CachedPod, report: &Report) -> Option<Value> {
         status["nominatedNodeName"] = json!(Some(&report.nominated).filter(|name| !name.is_empty()));
     }
     (status != json!({})).then_some(status)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_condition_follows_the_pod_generation() {
+        let condition = Some(("Unschedulable".to_owned(), "full".to_owned()));
+        let report = Report { uid: "u".to_owned(), condition, nominated: String::new() };
+        let written =
+            json!({"type": "PodScheduled", "status": "False", "message": "full", "observedGeneration": 1});
+        for generation in [1, 2] {
+            let metadata = json!({"name": "p", "uid": "u", "generation": generation});
+            let pod = json!({"metadata": metadata, "spec": {}, "status": {"conditions": [written]}});
+            assert_eq!(changes(&serde_json::from_value(pod).unwrap(), &report).is_some(), generation == 2);
+        }
+    }
 }

@@ -97,6 +97,7 @@ async fn a_lower_priority_pod_is_preempted() {
     let api = Api::start().await;
     api.pod("low", json!({"priority": 1})).await;
     assert_eq!(api.bound("low").await, "n");
+    let generation = api.get_pod("low").await.metadata.generation;
     let begin = tokio::time::Instant::now();
     let high = api.pod("high", json!({"priority": 10})).await;
     let low = api
@@ -108,6 +109,7 @@ async fn a_lower_priority_pod_is_preempted() {
     let conditions = low.status.unwrap().conditions.unwrap();
     let condition = conditions.iter().find(|c| c.type_ == "DisruptionTarget").unwrap();
     assert_eq!(condition.reason.as_deref(), Some("PreemptionByScheduler"));
+    assert_eq!(condition.observed_generation, generation);
     let uid = high.metadata.uid.unwrap();
     api.event("Preempted", &format!("Preempted by pod {uid} on node n")).await;
     api.wait("the nomination", async |api| {
