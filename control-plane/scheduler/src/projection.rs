@@ -71,6 +71,7 @@ struct Volume {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Status {
+    allocated_resources: Option<BTreeMap<String, Quantity>>,
     conditions: Option<Vec<PodCondition>>,
     container_statuses: Option<Vec<ContainerStatus>>,
     extended_resource_claim_status: Option<PodExtendedResourceClaimStatus>,
@@ -78,6 +79,7 @@ struct Status {
     nominated_node_name: Option<String>,
     phase: Option<String>,
     resource_claim_statuses: Option<Vec<PodResourceClaimStatus>>,
+    resources: Option<ResourceRequirements>,
     start_time: Option<Time>,
 }
 
@@ -147,6 +149,7 @@ impl From<Volume> for v1::Volume {
 impl From<Status> for v1::PodStatus {
     fn from(status: Status) -> Self {
         Self {
+            allocated_resources: status.allocated_resources,
             conditions: status.conditions,
             container_statuses: convert_list(status.container_statuses),
             extended_resource_claim_status: status.extended_resource_claim_status,
@@ -154,6 +157,7 @@ impl From<Status> for v1::PodStatus {
             nominated_node_name: status.nominated_node_name,
             phase: status.phase,
             resource_claim_statuses: status.resource_claim_statuses,
+            resources: status.resources,
             start_time: status.start_time,
             ..Self::default()
         }

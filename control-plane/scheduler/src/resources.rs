@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use api::quantity::Quantity;
 use k8s_openapi::{
-    api::core::v1::{Container, Pod},
+    api::core::v1::{Container, Pod, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity as KubeQuantity,
 };
+
+/// Amounts by resource name, as the API writes them.
+type List = BTreeMap<String, KubeQuantity>;
 
 /// kube-scheduler's default CPU request for scoring, in millicores.
 const SCORED_CPU_M: i64 = 100;
@@ -32,15 +35,7 @@ impl Resources {
         let mut amounts = Self::default();
         for (name, written) in list.into_iter().flatten() {
             let quantity = written.0.parse::<Quantity>().unwrap_or_default().max(Quantity::default());
-            match name.as_str() {
-                "cpu" => amounts.cpu_m = quantity.millis(),
-                "memory" => amounts.memory = quantity.units(),
-                "ephemeral-storage" => amounts.ephemeral_storage = quantity.units(),
-                "pods" => {}
-                other => {
-                    amounts.extended.insert(other.to_owned(), quantity.units());
-                }
-            }
+            amounts.set(name, if name == "cpu" { quantity.millis() } else { quantity.units() });
         }
         amounts
     }
@@ -53,17 +48,29 @@ impl Resources {
 
     /// Returns a container's requests. During an in-place resize, this is the maximum of actual and desired.
     fn of_container(pod: &Pod, container: &Container) -> Self {
-        let requested = Self::read(container.resources.as_ref().and_then(|r| r.requests.as_ref()));
         let status = pod.status.as_ref();
         let lists = status.into_iter().flat_map(|it| [&it.container_statuses, &it.init_container_statuses]);
         let row = lists.flatten().flatten().find(|row| row.name == container.name);
-        let Some((row, Some(held))) = row.map(|row| (row, &row.resources)) else { return requested };
-        let refused = status.iter().flat_map(|status| status.conditions.iter().flatten()).any(|condition| {
+        let (actual, allocated) =
+            row.map_or((None, None), |row| (row.resources.as_ref(), row.allocated_resources.as_ref()));
+        Self::effective(pod, requests(container.resources.as_ref()), actual, allocated)
+    }
+
+    /// Returns the requests of a container or a pod, given the resources that its status reports.
+    fn effective(
+        pod: &Pod,
+        desired: Option<&List>,
+        actual: Option<&ResourceRequirements>,
+        allocated: Option<&List>,
+    ) -> Self {
+        let Some(actual) = actual else { return Self::read(desired) };
+        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let refused = conditions.any(|condition| {
             condition.type_ == "PodResizePending" && condition.reason.as_deref() == Some("Infeasible")
         });
-        let mut peak = if refused { Self::default() } else { requested };
-        peak.raise(&Self::read(held.requests.as_ref()));
-        peak.raise(&Self::read(row.allocated_resources.as_ref()));
+        let mut peak = Self::read(desired.filter(|_| !refused));
+        peak.raise(&Self::read(actual.requests.as_ref()));
+        peak.raise(&Self::read(allocated));
         peak
     }
 
@@ -72,10 +79,12 @@ impl Resources {
     pub fn for_scoring(pod: &Pod) -> Self {
         Self::aggregate(pod, |container| {
             let mut requested = Self::of_container(pod, container);
-            if requested.cpu_m == 0 {
+            let written = requests(container.resources.as_ref());
+            let is_unset = |name: &str| written.is_none_or(|list| !list.contains_key(name));
+            if requested.cpu_m == 0 && is_unset("cpu") {
                 requested.cpu_m = SCORED_CPU_M;
             }
-            if requested.memory == 0 {
+            if requested.memory == 0 && is_unset("memory") {
                 requested.memory = SCORED_MEMORY;
             }
             requested
@@ -104,8 +113,12 @@ impl Resources {
             }
         }
         total.raise(&peak);
-        if let Some(pod) = spec.resources.as_ref().and_then(|r| r.requests.as_ref()) {
-            total.raise(&Self::read(Some(pod)));
+        if let Some(desired) = requests(spec.resources.as_ref()) {
+            // Each pod-level request replaces the containers' total for that resource.
+            let actual = pod.status.as_ref().and_then(|status| status.resources.as_ref());
+            let allocated = pod.status.as_ref().and_then(|status| status.allocated_resources.as_ref());
+            let effective = Self::effective(pod, Some(desired), actual, allocated);
+            desired.keys().for_each(|name| total.set(name, effective.get(name)));
         }
         total.add(&Self::read(spec.overhead.as_ref()));
         total
@@ -158,6 +171,16 @@ impl Resources {
             .any(|n| *n == i64::MAX)
     }
 
+    fn set(&mut self, name: &str, amount: i64) {
+        match name {
+            "cpu" => self.cpu_m = amount,
+            "memory" => self.memory = amount,
+            "ephemeral-storage" => self.ephemeral_storage = amount,
+            "pods" => {}
+            other => drop(self.extended.insert(other.to_owned(), amount)),
+        }
+    }
+
     fn raise(&mut self, floor: &Self) {
         self.combine(floor, i64::max);
     }
@@ -171,6 +194,10 @@ impl Resources {
             *slot = operation(*slot, *amount);
         }
     }
+}
+
+fn requests(resources: Option<&ResourceRequirements>) -> Option<&List> {
+    resources?.requests.as_ref()
 }
 
 #[cfg(test)]

@@ -146,6 +146,29 @@ fn a_container_that_is_resized_counts_with_the_larger_size() {
 }
 
 #[test]
+fn pod_level_and_zero_requests_count_as_written() {
+    let cpu = |cpu: &str| json!({"requests": {"cpu": cpu}});
+    let infeasible = json!([{"type": "PodResizePending", "status": "True", "reason": "Infeasible"}]);
+    for (of_pod, of_container, status, expected) in [
+        (Value::Null, cpu("0"), json!({}), (0, 0)),
+        (Value::Null, json!({}), json!({}), (0, 100)),
+        (cpu("50m"), json!({}), json!({}), (50, 50)),
+        (cpu("1"), json!({}), json!({"resources": cpu("2")}), (2000, 2000)),
+        (
+            cpu("1"),
+            json!({}),
+            json!({"resources": cpu("1"), "allocatedResources": {"cpu": "3"}}),
+            (3000, 3000),
+        ),
+        (cpu("9"), cpu("5"), json!({"resources": cpu("2"), "conditions": infeasible}), (2000, 2000)),
+    ] {
+        let spec = json!({"resources": of_pod, "containers": [{"name": "c", "resources": of_container}]});
+        let read = pod("p", json!({"spec": spec, "status": status})).requirements;
+        assert_eq!((read.requests.cpu_m, read.scored.cpu_m), expected, "{spec} {status}");
+    }
+}
+
+#[test]
 fn taints_are_tolerated_by_key_value_effect_or_all() {
     let tainted =
         || vec![node("a", json!({"spec": {"taints": [{"key": "k", "value": "v", "effect": "NoExecute"}]}}))];
