@@ -251,6 +251,16 @@ fn many_host_ports_are_not_compared_pairwise() {
 }
 
 #[test]
+fn the_requested_to_capacity_ratio_is_rounded() {
+    use crate::framework::{Local, ResourcesFit, Strategy};
+    let strategy = Strategy::RequestedToCapacityRatio(vec![(0, 0), (100, 100)]);
+    let (fit, cluster) =
+        (ResourcesFit { strategy, ..ResourcesFit::default() }, cluster(vec![node("a", json!({}))]));
+    // The pod uses 25% of the CPU and 12% of the memory.
+    assert_eq!(fit.score(&pod("p", json!({})).requirements, &cluster.nodes[0]), Some(19));
+}
+
+#[test]
 fn emptier_nodes_are_preferred() {
     let full = pod("x", json!({}));
     check(vec![node("a", json!({})), node("b", json!({}))], &[(full, "a")], &pod("p", json!({})), Ok("b"));

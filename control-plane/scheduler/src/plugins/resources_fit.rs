@@ -98,6 +98,10 @@ impl Local for ResourcesFit {
             sum += score * weight;
             weights += weight;
         }
+        if matches!(self.strategy, Strategy::RequestedToCapacityRatio(_)) {
+            // Only this strategy rounds the mean to the nearest integer.
+            sum += weights / 2;
+        }
         Some(sum.checked_div(weights).unwrap_or(0))
     }
 }

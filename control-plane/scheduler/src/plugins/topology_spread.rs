@@ -137,13 +137,12 @@ impl Constraint {
         node.labels.get(&self.key).map(|domain| self.domains.get(domain).copied().unwrap_or(0))
     }
 
-    /// Returns kube-scheduler's topology weight, `ln(domains + 2)`, in thousandths.
-    fn weight(&self, feasible: &[Slot], cluster: &Cluster) -> i64 {
-        let domains: HashSet<&String> =
-            feasible.iter().filter_map(|slot| cluster.nodes[*slot].labels.get(&self.key)).collect();
-        let size = u32::try_from(domains.len() + 2).unwrap_or(u32::MAX);
-        // The result is at most 22,180, so the cast cannot overflow.
-        (f64::from(size).ln() * 1000.0) as i64
+    /// Returns the penalty for each matching pod, which grows with the number of domains that are scored.
+    fn weight(&self, feasible: &[Slot], cluster: &Cluster) -> f64 {
+        let nodes = feasible.iter().map(|slot| &cluster.nodes[*slot]);
+        let scored = nodes.filter(|node| self.keys.iter().all(|key| node.labels.contains_key(key)));
+        let domains: HashSet<&String> = scored.filter_map(|node| node.labels.get(&self.key)).collect();
+        (domains.len() as f64 + 2.0).ln()
     }
 }
 
@@ -178,15 +177,14 @@ impl Prepared for Spread {
         if self.soft.is_empty() {
             return None;
         }
-        let weights: Vec<i64> = self.soft.iter().map(|c| c.weight(feasible, cluster)).collect();
+        let weights: Vec<f64> = self.soft.iter().map(|c| c.weight(feasible, cluster)).collect();
         // A node that lacks a topology key gets the lowest score.
         let raw_score = |slot: &Slot| -> Option<i64> {
             let terms = self.soft.iter().zip(&weights);
-            terms
-                .map(|(c, weight)| {
-                    Some(c.domain_count(&cluster.nodes[*slot])? * weight + (c.max_skew - 1) * 1000)
-                })
-                .sum()
+            let penalties = terms.map(|(c, weight)| {
+                Some(c.domain_count(&cluster.nodes[*slot])? as f64 * weight + (c.max_skew - 1) as f64)
+            });
+            Some(penalties.sum::<Option<f64>>()?.round() as i64)
         };
         let raw_scores: Vec<Option<i64>> = feasible.iter().map(raw_score).collect();
         let min = raw_scores.iter().flatten().copied().min().unwrap_or(0);

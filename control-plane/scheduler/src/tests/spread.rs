@@ -11,7 +11,13 @@ use serde_json::{Value, json};
 
 use super::{choose, cluster, merge, node, pod, profiles::profile, service::Api};
 use crate::{
-    Options, cluster::Cluster, cycle::Scheduler, plugins::default_spread, pod::Pod, profile::Profile,
+    Options,
+    cluster::Cluster,
+    cycle::Scheduler,
+    framework::Prepared,
+    plugins::{default_spread, topology_spread::Spread},
+    pod::Pod,
+    profile::Profile,
     workloads::Kind,
 };
 
@@ -183,4 +189,20 @@ async fn a_pod_that_must_spread_follows_when_another_node_has_caught_up() {
     create("by-hand", Some("closed")).await;
     assert_eq!(api.bound("second").await, "n");
     assert!(started.elapsed().as_secs() < 10, "it was not woken, and waited {:?}", started.elapsed());
+}
+
+#[test]
+fn soft_constraints_are_weighted_by_the_nodes_that_have_all_keys() {
+    let constraint = |key: &str| {
+        let selector = json!({"matchLabels": {"app": "web"}});
+        json!({"maxSkew": 2, "topologyKey": key, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector})
+    };
+    let constraints = ["kubernetes.io/hostname", "topology.kubernetes.io/zone"].map(constraint);
+    let mut cluster = cluster(vec![in_zone("a", "a"), in_zone("b", "b"), node("c", json!({}))]);
+    cluster.place(&replica("1"), "a");
+    let incoming =
+        replica_with("p", json!({"spec": {"topologySpreadConstraints": constraints}})).requirements;
+    // The pod adds ln(4) for each constraint, so the rounded raw scores are 5 and 2.
+    let spread = Spread::prepare(&incoming, &incoming.spread, &cluster);
+    assert_eq!(spread.score(&[0, 1, 2], &cluster), Some(vec![40, 100, 0]));
 }
