@@ -216,17 +216,17 @@ impl UnboundClaim {
             return if selected == node.name { self.provision(node) } else { Err(NO_VOLUME) };
         }
         let is_near = |volume: &&Arc<PersistentVolume>| volumes::reaches(volume, &node.labels);
-        let reserved = self.candidates.iter().find(|volume| volumes::is_bound_to(volume, &self.claim));
+        let fits = |volume: &&Arc<PersistentVolume>| {
+            volumes::best(&self.claim, std::slice::from_ref(*volume), false).is_some()
+        };
+        let free = self.candidates.iter().filter(|volume| !taken.contains(refs::name(&***volume)));
+        let reserved = free.clone().find(|volume| volumes::is_bound_to(volume, &self.claim) && fits(volume));
         if reserved.is_some_and(|volume| !is_near(&volume)) {
             return Err(NO_VOLUME);
         }
-        let near: Vec<Arc<PersistentVolume>> = self
-            .candidates
-            .iter()
-            .filter(|volume| is_near(volume) && !taken.contains(refs::name(&***volume)))
-            .cloned()
-            .collect();
-        match volumes::best(&self.claim, &near, false) {
+        // Unlike the PersistentVolume controller, the scheduler does not prefer fewer access modes.
+        let smallest = free.filter(is_near).filter(fits).min_by_key(|volume| volumes::capacity(volume));
+        match reserved.or(smallest) {
             Some(volume) => Ok(Decision::Volume(refs::name(&**volume).to_owned())),
             None => self.provision(node),
         }
@@ -253,10 +253,11 @@ impl UnboundClaim {
 fn allows(class: &StorageClass, node: &Node) -> bool {
     let terms = class.allowed_topologies.as_deref().unwrap_or_default();
     let holds = |term: &k8s_openapi::api::core::v1::TopologySelectorTerm| {
-        term.match_label_expressions
-            .iter()
-            .flatten()
-            .all(|wanted| node.labels.get(&wanted.key).is_some_and(|value| wanted.values.contains(value)))
+        let expressions = term.match_label_expressions.as_deref().unwrap_or_default();
+        !expressions.is_empty()
+            && expressions
+                .iter()
+                .all(|wanted| node.labels.get(&wanted.key).is_some_and(|value| wanted.values.contains(value)))
     };
     terms.is_empty() || terms.iter().any(holds)
 }

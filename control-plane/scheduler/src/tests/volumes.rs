@@ -249,3 +249,34 @@ fn a_driver_can_keep_pods_off_the_nodes_that_lack_it() {
     cluster.storage.drivers.insert("a".to_owned(), Arc::new(serde_json::from_value(drivers).unwrap()));
     assert_eq!(choose(&mut scheduler, &mut cluster, &with_claims("r", &["data"])).as_deref(), Ok("a"));
 }
+
+#[test]
+fn a_claim_gets_the_smallest_volume_that_fits() {
+    let mut cluster = two_nodes();
+    claim(&mut cluster.storage, "data", json!({}));
+    volume(&mut cluster.storage, "large", "a", json!({"spec": {"capacity": {"storage": "9Gi"}}}));
+    volume(
+        &mut cluster.storage,
+        "small",
+        "a",
+        json!({"spec": {"accessModes": ["ReadWriteOnce", "ReadOnlyMany"]}}),
+    );
+    let reference = json!({"namespace": "default", "name": "data"});
+    volume(
+        &mut cluster.storage,
+        "tiny",
+        "b",
+        json!({"spec": {"capacity": {"storage": "1"}, "claimRef": reference}}),
+    );
+    let binding = VolumeBinding::prepare(&with_claims("p", &["data"]).requirements, &cluster.storage);
+    assert_eq!(binding.decide(&cluster.nodes[0]).unwrap()[0].1, Decision::Volume("small".to_owned()));
+}
+
+#[test]
+fn an_empty_allowed_topology_matches_no_node() {
+    let mut cluster = two_nodes();
+    claim(&mut cluster.storage, "data", json!({}));
+    let class = Arc::make_mut(cluster.storage.classes.get_mut("late").unwrap());
+    class.allowed_topologies = Some(vec![Default::default()]);
+    assert!(choose(&mut Scheduler::default(), &mut cluster, &with_claims("p", &["data"])).is_err());
+}
