@@ -13,7 +13,7 @@ use k8s_openapi::api::{
     },
     policy::v1::PodDisruptionBudget,
     resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice},
-    storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass},
+    storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
 };
 
 use crate::{
@@ -32,6 +32,7 @@ pub(crate) struct Caches {
     pub(crate) drivers: Informer<CSINode>,
     pub(crate) provisioners: Informer<CSIDriver>,
     pub(crate) capacities: Informer<CSIStorageCapacity>,
+    pub(crate) attachments: Informer<VolumeAttachment>,
     pub(crate) device_classes: Informer<DeviceClass>,
     pub(crate) device_claims: Informer<ResourceClaim>,
     pub(crate) slices: Informer<ResourceSlice>,
@@ -55,6 +56,7 @@ impl Caches {
             .allow(READ, "policy", &["poddisruptionbudgets"])
             .allow(READ, "scheduling.x-k8s.io", &["podgroups"])
             .allow(READ, storage, &["storageclasses", "csinodes", "csidrivers", "csistoragecapacities"])
+            .allow(READ, storage, &["volumeattachments"])
             .allow(READ, devices, &["deviceclasses", "devicetaintrules", "resourceclaims", "resourceslices"])
     }
 
@@ -73,6 +75,7 @@ impl Caches {
             drivers: informers.get(),
             provisioners: informers.get(),
             capacities: informers.get(),
+            attachments: informers.get(),
             device_classes: informers.get(),
             device_claims: informers.get(),
             slices: informers.get(),

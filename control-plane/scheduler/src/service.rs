@@ -118,6 +118,7 @@ impl Plugin for Scheduling {
             (work.caches.classes.later_changes(), work.caches.drivers.later_changes());
         let mut provisioners = work.caches.provisioners.later_changes();
         let mut taint_rules = work.caches.taint_rules.later_changes();
+        let mut attachments = work.caches.attachments.later_changes();
         let mut capacities = work.caches.capacities.later_changes();
         let (mut slices, mut device_classes) =
             (work.caches.slices.later_changes(), work.caches.device_classes.later_changes());
@@ -177,6 +178,7 @@ impl Plugin for Scheduling {
                 changed = drivers.next_batch() => work.drivers_changed(&changed),
                 changed = provisioners.next_batch() => work.provisioners_changed(&changed),
                 changed = capacities.next_batch() => work.capacities_changed(&changed),
+                changed = attachments.next_batch() => work.attachments_changed(&changed),
                 changed = device_classes.next_batch() => work.device_classes_changed(&changed),
                 _ = taint_rules.next_batch() => work.taint_rules_changed(),
                 changed = slices.next_batch() => work.slices_changed(&changed),

@@ -8,7 +8,7 @@ use std::{
 use client::ObjectKey;
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim},
-    storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass},
+    storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
 };
 
 /// How to bind a claim once its pod has a node.
@@ -35,6 +35,10 @@ pub struct Storage {
     pub provisioners: HashMap<String, Arc<CSIDriver>>,
     /// CSIStorageCapacity objects by namespace and name.
     pub capacities: HashMap<ObjectKey, Arc<CSIStorageCapacity>>,
+    /// VolumeAttachments by node name and then by their own name.
+    attachments: HashMap<String, HashMap<String, Arc<VolumeAttachment>>>,
+    /// The node name of each VolumeAttachment, because a deletion event carries only the key.
+    attached_to: HashMap<String, String>,
     /// Assumed decisions that are not yet visible in the API. Other pods with the same claim must follow
     /// them, and other claims cannot take the same volume.
     decided: HashMap<ObjectKey, Decision>,
@@ -51,6 +55,28 @@ impl Storage {
     /// Whether the scheduler has chosen this volume for a PVC whose binding is not yet visible in the API.
     pub fn is_promised(&self, volume: &str) -> bool {
         self.promised.contains(volume)
+    }
+
+    /// Iterates over a node's VolumeAttachments.
+    pub(crate) fn attachments(&self, node: &str) -> impl Iterator<Item = &Arc<VolumeAttachment>> {
+        self.attachments.get(node).into_iter().flat_map(HashMap::values)
+    }
+
+    /// Adds or updates a VolumeAttachment, or removes it if `attachment` is `None`.
+    pub(crate) fn put_attachment(&mut self, name: &str, attachment: Option<Arc<VolumeAttachment>>) {
+        if let Some(node) = self.attached_to.remove(name)
+            && let Some(of_node) = self.attachments.get_mut(&node)
+        {
+            of_node.remove(name);
+            if of_node.is_empty() {
+                self.attachments.remove(&node);
+            }
+        }
+        if let Some(attachment) = attachment {
+            let node = attachment.spec.node_name.clone();
+            self.attached_to.insert(name.to_owned(), node.clone());
+            self.attachments.entry(node).or_default().insert(name.to_owned(), attachment);
+        }
     }
 
     /// Records the chosen PVC bindings in the cache until they are visible in the API.

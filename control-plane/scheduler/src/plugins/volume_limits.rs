@@ -71,7 +71,16 @@ impl PodVolumes {
         if !self.0.iter().any(|(driver, _)| limits.contains_key(driver)) {
             return false;
         }
-        let present: HashSet<Volume> = node.requirements().flat_map(|other| of_pod(other, storage)).collect();
+        // A volume occupies its slot until it is detached, which can be long after its pod is gone.
+        let attached = storage.attachments(&node.name).filter_map(|attachment| {
+            let volume = storage.volumes.get(attachment.spec.source.persistent_volume_name.as_ref()?)?;
+            Some((
+                attachment.spec.attacher.clone(),
+                volume.spec.as_ref()?.csi.as_ref()?.volume_handle.clone(),
+            ))
+        });
+        let present: HashSet<Volume> =
+            node.requirements().flat_map(|other| of_pod(other, storage)).chain(attached).collect();
         let count =
             |volumes: &HashSet<Volume>, of: &str| volumes.iter().filter(|(driver, _)| driver == of).count();
         // Volumes already in use on the node do not count twice.

@@ -180,6 +180,15 @@ fn exclusive_claims_and_node_volume_limits_are_enforced() {
     assert_eq!(choose(&mut scheduler, &mut cluster, &with_claims("q", &["one"])).as_deref(), Ok("a"));
     let full = choose(&mut scheduler, &mut cluster, &with_claims("r", &["two"])).unwrap_err();
     assert!(full.contains("1 node(s) exceed max volume count"), "{full}");
+
+    cluster.displace("p");
+    cluster.displace("q");
+    let spec = json!({"attacher": "disk", "nodeName": "a", "source": {"persistentVolumeName": "one"}});
+    let attachment = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+    cluster.storage.put_attachment("one", Some(Arc::new(attachment)));
+    assert_eq!(choose(&mut scheduler, &mut cluster, &with_claims("r", &["two"])), Err(full));
+    cluster.storage.put_attachment("one", None);
+    assert_eq!(choose(&mut scheduler, &mut cluster, &with_claims("r", &["two"])).as_deref(), Ok("a"));
 }
 
 #[test]

@@ -24,6 +24,7 @@ impl Work {
         self.drivers_changed(&keys_of(&self.caches.drivers));
         self.provisioners_changed(&keys_of(&self.caches.provisioners));
         self.capacities_changed(&keys_of(&self.caches.capacities));
+        self.attachments_changed(&keys_of(&self.caches.attachments));
         self.device_classes_changed(&keys_of(&self.caches.device_classes));
         self.taint_rules_changed();
         self.slices_changed(&keys_of(&self.caches.slices));
@@ -112,6 +113,18 @@ impl Work {
     pub(crate) fn capacities_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
         mirror(&self.caches.capacities, keys, &mut self.cluster.storage.capacities, ObjectKey::clone);
         self.storage_changed();
+    }
+
+    pub(crate) fn attachments_changed(&mut self, keys: &BTreeSet<ObjectKey>) {
+        let mut is_detached = false;
+        for key in keys {
+            let attachment = self.caches.attachments.get(key);
+            is_detached |= attachment.is_none();
+            self.cluster.storage.put_attachment(&key.name, attachment);
+        }
+        if is_detached {
+            self.storage_changed();
+        }
     }
 
     fn storage_changed(&mut self) {
