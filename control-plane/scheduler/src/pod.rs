@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::{
 
 use crate::{
     devices::extended::{self, Share},
-    plugins::node_declared_features,
+    plugins::{node_declared_features, volume_restrictions::Disks},
     profile,
     resources::Resources,
     workloads::Kind,
@@ -99,6 +99,8 @@ pub struct Requirements {
     pub spread: Vec<TopologySpreadConstraint>,
     /// The pod's PVCs. They are immutable and are evaluated separately for each pod.
     pub claims: Vec<Claim>,
+    /// The block devices that the pod mounts without a claim. They do not affect the pod's equivalence class.
+    pub(crate) disks: Disks,
     /// Kind and name of the pod's controller, if default spreading applies to that kind. Does not affect the
     /// pod's equivalence class.
     pub controller: Option<(Kind, String)>,
@@ -302,6 +304,7 @@ fn requirements(pod: &KubePod, spec: &PodSpec, namespace: &str) -> Requirements 
         features: node_declared_features::needed_by(spec),
         spread: spec.topology_spread_constraints.clone().unwrap_or_default(),
         claims: claims(pod, spec),
+        disks: Disks::of(spec),
         controller,
         images: if has_node { Vec::new() } else { images(spec) },
         containers: u32::try_from(containers).unwrap_or(u32::MAX),

@@ -62,10 +62,14 @@ struct Container {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Volume {
+    aws_elastic_block_store: Option<Box<v1::AWSElasticBlockStoreVolumeSource>>,
     ephemeral: Option<Box<EphemeralVolumeSource>>,
+    gce_persistent_disk: Option<Box<v1::GCEPersistentDiskVolumeSource>>,
     image: Option<ImageVolumeSource>,
+    iscsi: Option<Box<v1::ISCSIVolumeSource>>,
     name: Option<String>,
     persistent_volume_claim: Option<PersistentVolumeClaimVolumeSource>,
+    rbd: Option<Box<v1::RBDVolumeSource>>,
 }
 
 #[derive(Deserialize)]
@@ -100,7 +104,13 @@ impl From<Projection> for v1::Pod {
 impl From<Spec> for v1::PodSpec {
     fn from(spec: Spec) -> Self {
         let matters = |volume: &Volume| {
-            volume.ephemeral.is_some() || volume.image.is_some() || volume.persistent_volume_claim.is_some()
+            volume.ephemeral.is_some()
+                || volume.image.is_some()
+                || volume.persistent_volume_claim.is_some()
+                || volume.aws_elastic_block_store.is_some()
+                || volume.gce_persistent_disk.is_some()
+                || volume.iscsi.is_some()
+                || volume.rbd.is_some()
         };
         Self {
             affinity: spec.affinity.map(|affinity| *affinity),
@@ -140,9 +150,18 @@ impl From<Container> for v1::Container {
 }
 
 impl From<Volume> for v1::Volume {
-    fn from(Volume { ephemeral, image, name, persistent_volume_claim }: Volume) -> Self {
-        let (ephemeral, name) = (ephemeral.map(|source| *source), name.unwrap_or_default());
-        Self { ephemeral, image, name, persistent_volume_claim, ..Self::default() }
+    fn from(volume: Volume) -> Self {
+        Self {
+            aws_elastic_block_store: volume.aws_elastic_block_store.map(|source| *source),
+            ephemeral: volume.ephemeral.map(|source| *source),
+            gce_persistent_disk: volume.gce_persistent_disk.map(|source| *source),
+            image: volume.image,
+            iscsi: volume.iscsi.map(|source| *source),
+            name: volume.name.unwrap_or_default(),
+            persistent_volume_claim: volume.persistent_volume_claim,
+            rbd: volume.rbd.map(|source| *source),
+            ..Self::default()
+        }
     }
 }
 

@@ -289,3 +289,24 @@ fn an_empty_allowed_topology_matches_no_node() {
     class.allowed_topologies = Some(vec![Default::default()]);
     assert!(choose(&mut Scheduler::default(), &mut cluster, &with_claims("p", &["data"])).is_err());
 }
+
+#[test]
+fn pods_on_one_node_share_an_inline_disk_only_for_reading() {
+    for (kind, source, can_share) in [
+        ("awsElasticBlockStore", json!({"volumeID": "v"}), false),
+        ("gcePersistentDisk", json!({"pdName": "v"}), true),
+        ("iscsi", json!({"iqn": "v", "lun": 0, "targetPortal": "t"}), true),
+        ("rbd", json!({"image": "v", "monitors": ["m"]}), true),
+    ] {
+        let mounting = |name: &str, read_only: bool| {
+            let mut source = source.clone();
+            source["readOnly"] = json!(read_only);
+            pod(name, json!({"spec": {"volumes": [{"name": "v", kind: source}]}}))
+        };
+        let mut cluster = cluster(vec![node("a", json!({}))]);
+        cluster.place(&mounting("reader", true), "a");
+        let mut fits =
+            |read_only| Scheduler::default().choose(&mounting("p", read_only), &mut cluster).is_ok();
+        assert_eq!([fits(false), fits(true)], [false, can_share], "{kind}");
+    }
+}
