@@ -259,7 +259,7 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
 #[async_trait]
 pub trait Reserved: Send + Sync + 'static {
     /// Runs before the pod, its volumes and its devices are bound, while other pods continue to be scheduled.
-    /// After an error, a panic or ten minutes, the pod is retried with backoff.
+    /// After an error, a panic or ten minutes, the pod is retried with backoff. Preemption drops the future.
     async fn pre_bind(&mut self, _client: &Client) -> Result<(), PluginError> {
         Ok(())
     }
