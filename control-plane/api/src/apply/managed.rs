@@ -1,5 +1,7 @@
 //! `metadata.managedFields`: one entry per manager, operation, version and subresource.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json, value::RawValue};
 
@@ -7,7 +9,7 @@ use super::{Manager, set::Set, walk::Difference};
 use crate::{pointer::Pointer as _, status::Status};
 
 /// The kind of operation through which a manager acquired its fields.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Operation {
     /// Server-side apply.
     Apply,
@@ -52,6 +54,19 @@ impl Entry {
             && self.subresource == manager.subresource
     }
 
+    /// Returns what distinguishes this entry from others. An applier has one entry for all API versions.
+    fn key(&self) -> (Operation, String, String, String) {
+        let version = if self.operation == Operation::Apply { "" } else { &self.api_version };
+        (self.operation, self.manager.clone(), version.to_owned(), self.subresource.clone())
+    }
+
+    fn order(&self) -> (Operation, [&str; 4]) {
+        (
+            self.operation,
+            [&self.time, &self.manager, &self.api_version, &self.subresource].map(String::as_str),
+        )
+    }
+
     /// Describes this manager in upstream's format for conflict messages.
     fn description(&self) -> String {
         let mut description = format!("{:?}", self.manager);
@@ -68,9 +83,30 @@ impl Entry {
 /// Maximum number of `Update` entries. As upstream, the oldest entries are merged beyond this limit.
 const UPDATE_MANAGERS_MAX: usize = 10;
 
+/// The manager of the merged entries.
+const ANCIENT_CHANGES: &str = "ancient-changes";
+
 /// Maximum number of changed top-level fields that are searched for in the text of an entry. Beyond this,
 /// parsing the entry is cheaper. A custom resource can have any number of them.
 const SEARCHED_FIELDS_MAX: usize = 32;
+
+/// Returns why a value that a client or an admission plugin supplied is not valid as `managedFields`.
+pub fn fault(entries: &Value) -> Option<&'static str> {
+    entries.as_array()?.iter().find_map(|entry| {
+        if !matches!(entry["operation"].as_str(), Some("Apply" | "Update")) {
+            Some("operation must be `Apply` or `Update`")
+        } else if entry["apiVersion"].as_str().is_none_or(str::is_empty) {
+            Some("apiVersion must not be empty")
+        } else {
+            (entry["fieldsType"] != "FieldsV1").then_some("fieldsType must be `FieldsV1`")
+        }
+    })
+}
+
+/// Returns the time to record for a write. As upstream, entries of the `scale` subresource have none.
+fn time_of(manager: &Manager<'_>) -> String {
+    if manager.subresource == "scale" { String::new() } else { manager.time.to_owned() }
+}
 
 /// The field managers of one object.
 #[derive(Clone, Debug, Default)]
@@ -84,7 +120,7 @@ impl Managers {
         object.at("/metadata/managedFields").map_or_else(|| Ok(Self::default()), Self::parse)
     }
 
-    /// Reads the value of `metadata.managedFields`.
+    /// Reads the value of `metadata.managedFields`. If a manager has several entries, the last one counts.
     pub fn parse(value: &Value) -> Result<Self, Status> {
         let mut entries = Vec::new();
         for entry in value.as_array().into_iter().flatten() {
@@ -113,6 +149,10 @@ impl Managers {
                 fields,
             });
         }
+        let mut seen = BTreeSet::new();
+        entries.reverse();
+        entries.retain(|entry| seen.insert(entry.key()));
+        entries.reverse();
         Ok(Self { entries })
     }
 
@@ -203,20 +243,34 @@ impl Managers {
         metadata.insert("managedFields".to_owned(), written);
     }
 
-    /// Drops empty entries and merges the oldest `Update` entries beyond the limit.
+    /// Drops empty entries, enforces the limit on `Update` entries, and sorts the rest as upstream does.
     fn trim(&mut self) {
         self.entries.retain(|entry| entry.unparsed.is_some() || !entry.fields.is_empty());
-        let updates = |entries: &[Entry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
-        while updates(&self.entries) > UPDATE_MANAGERS_MAX {
-            let mut order: Vec<usize> = (0..self.entries.len())
-                .filter(|at| self.entries[*at].operation == Operation::Update)
-                .collect();
-            order.sort_by(|a, b| self.entries[*a].time.cmp(&self.entries[*b].time));
-            let oldest = self.entries.remove(order[0]);
-            let next = if order[1] > order[0] { order[1] - 1 } else { order[1] };
-            let into = &mut self.entries[next];
-            into.manager = "ancient-changes".to_owned();
-            into.fields.add(oldest.fields);
+        self.entries.sort_by(|a, b| a.order().cmp(&b.order()));
+        let updates = self.entries.iter().filter(|entry| entry.operation == Operation::Update).count();
+        if updates > UPDATE_MANAGERS_MAX {
+            self.merge_oldest(updates - UPDATE_MANAGERS_MAX);
+            self.entries.sort_by(|a, b| a.order().cmp(&b.order()));
+        }
+    }
+
+    /// Removes up to `excess` of the sorted `Update` entries by merging them. Each API version is merged
+    /// separately, because its paths may have another meaning.
+    fn merge_oldest(&mut self, mut excess: usize) {
+        self.entries.sort_by_key(|entry| (entry.operation, entry.manager != ANCIENT_CHANGES));
+        for entry in std::mem::take(&mut self.entries) {
+            let oldest = self.entries.iter_mut().find(|other| {
+                excess > 0 && other.operation == Operation::Update && other.api_version == entry.api_version
+            });
+            let Some(oldest) = oldest else {
+                self.entries.push(entry);
+                continue;
+            };
+            ANCIENT_CHANGES.clone_into(&mut oldest.manager);
+            oldest.subresource.clear();
+            oldest.time = entry.time;
+            oldest.fields.add(entry.fields);
+            excess -= 1;
         }
     }
 
@@ -278,7 +332,7 @@ impl Managers {
             operation,
             api_version: manager.api_version.to_owned(),
             subresource: manager.subresource.to_owned(),
-            time: manager.time.to_owned(),
+            time: time_of(manager),
             fields_type: FieldsType::FieldsV1,
             unparsed: None,
             fields,
@@ -291,7 +345,7 @@ impl Managers {
             Some(entry) => {
                 if !fields.is_empty() {
                     entry.fields.add(fields);
-                    entry.time = manager.time.to_owned();
+                    entry.time = time_of(manager);
                 }
             }
             None => self.put(manager, Operation::Update, fields),

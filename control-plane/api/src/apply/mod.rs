@@ -213,7 +213,7 @@ pub fn track(
     // ignored, so that a client unaware of the field does not erase it.
     let mut managers = match (&given, live) {
         (Some(Value::Array(entries)), _) if is_reset(entries) => Managers::default(),
-        (Some(entries), Some(_)) => {
+        (Some(entries), Some(_)) if managed::fault(entries).is_none() => {
             Managers::parse(entries).or_else(|_| Managers::read(live.unwrap_or(&empty)))?
         }
         (_, Some(live)) => Managers::read(live)?,

@@ -339,3 +339,31 @@ fn list_keys_in_managed_fields_are_validated_and_canonicalized() {
         assert_eq!(read(key), None, "{key}");
     }
 }
+
+/// Builds a `managedFields` entry that owns the top-level field named `field`.
+fn entry(manager: &str, operation: &str, version: &str, field: &str) -> Value {
+    json!({"manager": manager, "operation": operation, "apiVersion": version, "fieldsType": "FieldsV1",
+        "fieldsV1": {format!("f:{field}"): {}}})
+}
+
+#[test]
+fn supplied_entries_are_validated_deduplicated_sorted_and_capped() {
+    let (table, ty) = deployment();
+    let live = applied(None, config(json!({"replicas": 3})), "me", false).unwrap();
+    let stored = |entries: Vec<Value>| {
+        let mut new = live.clone();
+        new["metadata"]["managedFields"] = entries.into();
+        track(table, ty, Some(&live), &mut new, &by("other")).unwrap();
+        new["metadata"]["managedFields"].as_array().unwrap().clone()
+    };
+    let (update, apply) = (entry("a", "Update", "v1", "x"), entry("b", "Apply", "v2", "y"));
+    let repeated = vec![update.clone(), entry("b", "Apply", "v1", "z"), apply.clone()];
+    assert_eq!(stored(repeated), [apply, update]);
+    assert_eq!(stored(vec![entry("a", "Update", "", "x")])[0]["manager"], "me");
+
+    let version = |at: u8| if at == 1 { "v2" } else { "v1" };
+    let many = (0..11).map(|at| entry(&format!("m{at:02}"), "Update", version(at), &at.to_string()));
+    let capped = stored(many.collect());
+    assert_eq!((capped.len(), &capped[0]["manager"]), (10, &json!("ancient-changes")));
+    assert_eq!(capped[0]["fieldsV1"], json!({"f:0": {}, "f:2": {}}));
+}

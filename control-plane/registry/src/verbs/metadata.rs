@@ -99,15 +99,7 @@ pub(super) fn restore_invalid_managers(before: &Value, after: &mut Value) -> Opt
     if before["metadata"].get("managedFields") == Some(entries) {
         return None;
     }
-    let why = entries.as_array()?.iter().find_map(|entry| {
-        if !matches!(entry["operation"].as_str(), Some("Apply" | "Update")) {
-            Some("operation must be `Apply` or `Update`")
-        } else if entry["apiVersion"].as_str().is_none_or(str::is_empty) {
-            Some("apiVersion must not be empty")
-        } else {
-            (entry["fieldsType"] != "FieldsV1").then_some("fieldsType must be `FieldsV1`")
-        }
-    })?;
+    let why = api::apply::managed::fault(entries)?;
     copy(before, after, &["metadata", "managedFields"]);
     Some(format!(
         ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated \

@@ -262,8 +262,8 @@ fn is_same_record(a: &Value, b: &Value) -> bool {
         let fields = ["manager", "operation", "apiVersion", "subresource", "fieldsType", "fieldsV1"];
         let mut entries: Vec<_> =
             items(Some(record)).map(|entry| fields.map(|field| &entry[field])).collect();
-        // Ignore the order of `managedFields`, because an apply moves its manager's entry to the end even if
-        // nothing changed.
+        // Ignore the order of `managedFields`, because it depends on the times, which an apply renews even
+        // if nothing changed.
         entries.sort_by_key(|entry| entry.map(Value::as_str));
         entries
     }
