@@ -198,7 +198,7 @@ fn as_stored(table: &Table, ty: TypeId, object: &Value) -> Value {
 }
 
 /// Updates `managedFields` in `new` after a create, update or patch: `manager` takes ownership of the fields
-/// that differ from `live`.
+/// that differ from `live`. An existing object without `managedFields` is not tracked until the next apply.
 pub fn track(
     table: &Table,
     ty: TypeId,
@@ -219,6 +219,9 @@ pub fn track(
         (_, Some(live)) => Managers::read(live)?,
         (_, None) => Managers::default(),
     };
+    if live.is_some() && managers.is_empty() {
+        return Ok(());
+    }
     record_update(&mut managers, walk::compare(table, ty, live.unwrap_or(&empty), new), manager);
     managers.write(new);
     Ok(())
@@ -237,8 +240,9 @@ pub fn track_text(
     let Some(live) = live else {
         return Ok(Managers::created_by(manager, created::fields(table, ty, new)).into_text());
     };
+    let Some(record) = record else { return Ok(None) };
     let difference = walk::compare(table, ty, live, new);
-    let mut managers = Managers::from_text(record.unwrap_or("[]"), manager, &difference)?;
+    let mut managers = Managers::from_text(record, manager, &difference)?;
     record_update(&mut managers, difference, manager);
     Ok(managers.into_text())
 }

@@ -93,6 +93,17 @@ pub(super) fn drop_repeated_owners(object: &mut Value, is_mutated: bool) -> Opti
     })
 }
 
+/// Rewrites an empty `managedFields` list as `[{}]`, which also resets them but survives decoding. Upstream
+/// ignores the empty list in a custom resource.
+pub(super) fn keep_managers_reset(row: &Resource, object: &mut Value) {
+    if let Some(Value::Array(entries)) = object.at_mut("/metadata/managedFields")
+        && entries.is_empty()
+        && !row.is_custom()
+    {
+        entries.push(serde_json::json!({}));
+    }
+}
+
 /// Restores the managed fields if a mutation has made them invalid, and then returns a warning.
 pub(super) fn restore_invalid_managers(before: &Value, after: &mut Value) -> Option<String> {
     let entries = after["metadata"].get("managedFields")?;

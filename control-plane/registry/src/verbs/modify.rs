@@ -236,7 +236,7 @@ fn is_unchanged(old: &Value, new: &mut Value, applied: bool) -> bool {
         (None, _) => true,
         (Some(record), Some(before)) if applied => is_same_record(record, before),
         (Some(record), Some(before)) => record == before,
-        (Some(_), None) => false,
+        (Some(record), None) => *record == serde_json::json!([{}]),
     };
     let same = same_record && {
         let (Some(a), Some(b)) = (old.as_object(), new.as_object()) else { return false };

@@ -125,6 +125,7 @@ impl Patcher<'_> {
             }
         }
         let mut patched = self.apply_patch(&view, body)?;
+        metadata::keep_managers_reset(self.row, &mut patched);
         let applied = matches!(body, PatchBody::Apply { .. });
         let warnings = if applied {
             decode::check(&self.kind, self.schema.as_ref(), &mut patched, FieldValidation::Ignore)?

@@ -18,6 +18,7 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
     let facet = Facet::of(&row, &target.subresource)?;
     row.require_verb("update")?;
     check_scope(&row, &target.scope.namespace, true)?;
+    metadata::keep_managers_reset(&row, &mut body);
     let warnings =
         decode::check(&facet.kind(&row), facet.schema(&row).as_ref(), &mut body, options.field_validation)?;
     metadata::identify(&row, target, &mut body)?;

@@ -350,4 +350,11 @@ async fn managed_fields_are_kept_replaced_and_reset_by_updates() {
     assert_eq!(managers(&patch(json!({"data": {"third": "x"}})).await), ["earlier", "test"]);
     let reset = patch(json!({"metadata": {"managedFields": [{}]}})).await;
     assert!(reset["metadata"]["managedFields"].is_null());
+
+    // An empty list also resets them, and later updates are not tracked.
+    let mut object = world.create("configmaps", config_map("b", json!({}))).await.unwrap();
+    object["metadata"]["managedFields"] = json!([]);
+    world.update("configmaps", object).await.unwrap();
+    let untracked = world.merge(&at("configmaps", "b"), json!({"data": {"k": "2"}})).await.unwrap();
+    assert!(untracked["metadata"]["managedFields"].is_null());
 }
