@@ -3,15 +3,15 @@
 //! Writing `fieldsV1` directly gives the same result as serializing the diff against an empty object, but
 //! avoids building a [`Set`] with one node per field.
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::{
     set::{Element, Set},
-    walk::{Walk, field_type, identity, is_empty_container, named, subtree_fields, walk},
+    walk::{Walk, by_identity, field_type, is_implicit, subtree_fields, walk},
 };
 use crate::{
     json::{push_escaped, sorted},
-    schema::{Shape, Table, TypeId},
+    schema::{Table, TypeId},
 };
 
 /// Returns the fields that the creator of `object` owns, or `None` if there are none.
@@ -21,15 +21,10 @@ pub(super) fn fields(table: &Table, ty: TypeId, object: &Value) -> Option<String
     let mut writer = Writer { table, out: String::with_capacity(4096) };
     let has_fields = writer.set(false, |writer| {
         for (name, value) in sorted(object) {
-            let ty = field_type(table, ty, name).0;
             match name.as_str() {
                 "apiVersion" | "kind" => {}
-                "metadata" => writer.metadata(ty, value),
-                _ => {
-                    let is_struct = ty.is_some_and(|id| matches!(table.get(id).shape, Shape::Object { .. }));
-                    let here = !is_struct || is_empty_container(value);
-                    writer.member("f:", name, |writer| writer.value(ty, value, here, true));
-                }
+                "metadata" => writer.metadata(field_type(table, ty, name).0, value),
+                _ => writer.field(ty, name, value, false),
             }
         }
     });
@@ -53,34 +48,22 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes the field set of `value`. If `marks_maps` is true, the path of each map is included in the set,
-    /// in addition to the map's entries. This applies only to maps outside of lists.
-    fn value(&mut self, ty: Option<TypeId>, value: &Value, here: bool, marks_maps: bool) -> bool {
+    /// Writes the field set of `value`.
+    fn value(&mut self, ty: Option<TypeId>, value: &Value, here: bool) -> bool {
         let table = self.table;
         match (walk(table, ty), value) {
-            (Walk::Fields(id), Value::Object(map)) => {
-                let is_map = id.is_none_or(|id| matches!(table.get(id).shape, Shape::Map { .. }));
-                self.set(here || (marks_maps && is_map), |writer| writer.fields(id, map, marks_maps))
-            }
-            (Walk::Items { item, keys }, Value::Array(list)) => {
-                let mut items: Vec<(String, &Value)> = Vec::with_capacity(list.len());
-                for value in list {
-                    if let Some(Element::Key(id) | Element::Item(id)) = identity(table, item, keys, value) {
-                        items.push((id, value));
-                    }
-                }
-                items.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-                if items.windows(2).any(|pair| pair[0].0 == pair[1].0) {
-                    // List items with the same merge key share one entry, so their field sets must be merged.
-                    return self.serialize(&Set { here, ..named(table, ty, value) });
-                }
+            (Walk::Fields(id), Value::Object(map)) => self.set(here, |writer| {
+                sorted(map).for_each(|(name, value)| writer.field(id, name, value, here));
+            }),
+            (Walk::Items { item, keys }, Value::Array(list)) => self.set(here, |writer| {
                 let prefix = if keys.is_some() { "k:" } else { "v:" };
-                self.set(here, |writer| {
-                    for (id, value) in items {
-                        writer.member(prefix, &id, |writer| writer.value(Some(item), value, true, false));
-                    }
-                })
-            }
+                for (id, items) in by_identity(table, item, keys, list) {
+                    let (Element::Key(id) | Element::Item(id)) = id else { continue };
+                    // Items that share a key are written as one leaf.
+                    let value = if let [only] = items[..] { only } else { &Value::Null };
+                    writer.member(prefix, &id, |writer| writer.value(Some(item), value, true));
+                }
+            }),
             _ => {
                 self.out.push_str("{}");
                 true
@@ -88,14 +71,13 @@ impl Writer<'_> {
         }
     }
 
-    fn fields(&mut self, ty: Option<TypeId>, map: &Map<String, Value>, marks_maps: bool) {
-        for (name, value) in sorted(map) {
-            // A scalar value is a leaf regardless of its schema type.
-            let is_scalar = !value.is_object() && !value.is_array();
-            let (ty, declared) = if is_scalar { (None, false) } else { field_type(self.table, ty, name) };
-            let here = !declared || is_empty_container(value);
-            self.member("f:", name, |writer| writer.value(ty, value, here, marks_maps));
-        }
+    /// Writes a field of `parent`. `is_added` tells whether the parent is absent from an empty object.
+    fn field(&mut self, parent: Option<TypeId>, name: &str, value: &Value, is_added: bool) {
+        // A scalar value is a leaf regardless of its schema type.
+        let is_scalar = !value.is_object() && !value.is_array();
+        let ty = if is_scalar { None } else { field_type(self.table, parent, name).0 };
+        let here = is_added || is_scalar || !is_implicit(self.table, parent, name);
+        self.member("f:", name, |writer| writer.value(ty, value, here));
     }
 
     fn set(&mut self, here: bool, write_members: impl FnOnce(&mut Self)) -> bool {

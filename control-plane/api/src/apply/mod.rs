@@ -76,7 +76,7 @@ pub fn apply(
     if managers.is_empty() && !live.as_object().is_some_and(serde_json::Map::is_empty) {
         // The object has no `managedFields`, so attribute its existing fields to the placeholder manager
         // `before-first-apply`.
-        let mut fields = walk::fields(table, ty, live);
+        let mut fields = walk::compare(table, ty, &empty, live).changed();
         fields.strip_identity();
         managers.add_update(&Manager { name: BEFORE_FIRST_APPLY, ..manager.clone() }, fields);
     }
@@ -102,7 +102,7 @@ pub fn apply(
     // If the diff reports an applied field as removed, the field was set to its zero value. Zero values are
     // omitted in storage, but setting one still counts as a change.
     let mut changed = difference.changed();
-    changed.add(difference.removed.clone());
+    changed.add(difference.removed.leaves());
     let changed = changed.intersect(&named);
     let mut conflicts = managers.conflicts(&changed);
     if !conflicts.is_empty() && !force {

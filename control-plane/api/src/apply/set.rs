@@ -168,6 +168,12 @@ impl Set {
         rest
     }
 
+    /// Returns the paths that have no other path below them.
+    pub(super) fn leaves(&self) -> Self {
+        let below = self.below.iter().map(|(element, set)| (element.clone(), set.leaves())).collect();
+        Self { here: self.here && self.below.is_empty(), below }
+    }
+
     /// Removes the fields that identify an object, which no manager owns.
     pub fn strip_identity(&mut self) {
         let field = |name: &str| Element::Field(name.to_owned());

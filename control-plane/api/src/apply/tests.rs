@@ -367,3 +367,25 @@ fn supplied_entries_are_validated_deduplicated_sorted_and_capped() {
     assert_eq!((capped.len(), &capped[0]["manager"]), (10, &json!("ancient-changes")));
     assert_eq!(capped[0]["fieldsV1"], json!({"f:0": {}, "f:2": {}}));
 }
+
+#[test]
+fn items_that_share_a_key_are_owned_and_replaced_together() {
+    let (table, ty) = deployment();
+    let with =
+        |env: Value| config(json!({"template": {"spec": {"containers": [{"name": "c", "env": env}]}}}));
+    let env = |object: &Value, manager: &str| {
+        owned(object, manager)["f:spec"]["f:template"]["f:spec"]["f:containers"][r#"k:{"name":"c"}"#]["f:env"]
+            .clone()
+    };
+    let twice = |first: &str| with(json!([{"name": "A", "value": first}, {"name": "A", "value": "z"}]));
+    let (mut created, mut updated) = (twice("1"), twice("2"));
+    track(table, ty, None, &mut created, &by("creator")).unwrap();
+    assert_eq!(env(&created, "creator"), json!({".": {}, r#"k:{"name":"A"}"#: {}}));
+    track(table, ty, Some(&created), &mut updated, &by("updater")).unwrap();
+    assert_eq!(env(&updated, "updater"), json!({r#"k:{"name":"A"}"#: {}}));
+
+    let once = with(json!([{"name": "A"}]));
+    assert_eq!(applied(Some(&updated), once.clone(), "me", false).unwrap_err().code, 409);
+    let forced = applied(Some(&updated), once.clone(), "me", true).unwrap();
+    assert_eq!((&forced["spec"], owned(&forced, "updater")), (&once["spec"], Value::Null));
+}

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 use super::set::{Element, Set};
-use crate::schema::{ListKind, Shape, Table, TypeId};
+use crate::schema::{ListKind, Shape, Table, TypeId, is_always_serialized};
 
 /// How to traverse a value.
 pub(super) enum Walk<'a> {
@@ -47,6 +47,13 @@ pub(super) fn field_type(table: &Table, ty: Option<TypeId>, name: &str) -> (Opti
     }
 }
 
+/// Whether the field is a struct that exists whenever its parent does, so that no client adds or removes it.
+pub(super) fn is_implicit(table: &Table, ty: Option<TypeId>, name: &str) -> bool {
+    ty.and_then(|ty| table.field(ty, name)).is_some_and(|field| {
+        is_always_serialized(table, field) && matches!(walk(table, Some(field.ty)), Walk::Fields(_))
+    })
+}
+
 /// Returns the path element that identifies a list item, or `None` if a keyed item has none of its key
 /// fields. Validation rejects such items.
 pub(super) fn identity(
@@ -78,7 +85,7 @@ pub(super) fn identity(
     (!key.is_empty()).then(|| Element::Key(crate::json::canonical(&Value::Object(key))))
 }
 
-pub(super) fn is_empty_container(value: &Value) -> bool {
+fn is_empty_container(value: &Value) -> bool {
     match value {
         Value::Object(map) => map.is_empty(),
         Value::Array(list) => list.is_empty(),
@@ -91,7 +98,7 @@ pub fn fields(table: &Table, ty: TypeId, value: &Value) -> Set {
     named(table, Some(ty), value)
 }
 
-pub(super) fn named(table: &Table, ty: Option<TypeId>, value: &Value) -> Set {
+fn named(table: &Table, ty: Option<TypeId>, value: &Value) -> Set {
     match (walk(table, ty), value) {
         (Walk::Fields(id), Value::Object(map)) => {
             let mut set = Set::default();
@@ -173,16 +180,13 @@ fn differ(
                 let existing = old.iter().map(|(name, old)| (name, Some(old), new.get(name)));
                 let added = new.iter().filter(|(name, _)| !old.contains_key(*name));
                 for (name, old, new) in existing.chain(added.map(|(name, new)| (name, None, Some(new)))) {
-                    if old != new {
-                        step(
-                            table,
-                            field_type(table, id, name).0,
-                            Element::Field(name.clone()),
-                            old,
-                            new,
-                            into,
-                        );
+                    if old == new {
+                        continue;
                     }
+                    let empty = Value::Object(Map::new());
+                    let absent = is_implicit(table, id, name).then_some(&empty);
+                    let (ty, element) = (field_type(table, id, name).0, Element::Field(name.clone()));
+                    step(table, ty, element, old.or(absent), new.or(absent), into);
                 }
             }
             _ if old == new => {}
@@ -192,8 +196,8 @@ fn differ(
             _ => {
                 into.modified.here = true;
                 // When an object replaces a scalar or vice versa, its fields count as added or removed.
-                into.added.add(Set { here: false, ..named(table, ty, new) });
-                into.removed.add(Set { here: false, ..named(table, ty, old) });
+                into.added.add(Set { here: false, ..subtree_fields(table, ty, new) });
+                into.removed.add(Set { here: false, ..subtree_fields(table, ty, old) });
             }
         },
     }
@@ -225,47 +229,69 @@ fn items(
     new: &[Value],
     into: &mut Difference,
 ) {
-    let index = |list: &'_ [Value]| -> BTreeMap<Element, usize> {
-        list.iter()
-            .enumerate()
-            .filter_map(|(at, value)| Some((identity(table, item, keys, value)?, at)))
-            .collect()
-    };
-    let (old_index, new_index) = (index(old), index(new));
-    for (id, at) in &old_index {
-        let new = new_index.get(id).map(|at| &new[*at]);
-        if new != Some(&old[*at]) {
-            step(table, Some(item), id.clone(), Some(&old[*at]), new, into);
+    let (old, mut new) = (by_identity(table, item, keys, old), by_identity(table, item, keys, new));
+    let whole = |items: &[&Value]| item_fields(table, item, items);
+    for (id, old) in old {
+        let new = new.remove(&id).unwrap_or_default();
+        match (old.as_slice(), new.as_slice()) {
+            _ if old == new => {}
+            ([old], [new]) => step(table, Some(item), id, Some(*old), Some(*new), into),
+            ([_, _, ..], [_, _, ..]) => into.modified.insert(id, Set::leaf()),
+            _ => {
+                into.removed.insert(id.clone(), whole(&old));
+                into.added.insert(id, whole(&new));
+            }
         }
     }
-    for (id, at) in new_index.iter().filter(|(id, _)| !old_index.contains_key(*id)) {
-        step(table, Some(item), id.clone(), None, Some(&new[*at]), into);
+    for (id, new) in new {
+        into.added.insert(id, whole(&new));
     }
 }
 
-/// Returns the field set of an added or removed subtree. The set includes the paths of maps and list items,
-/// in addition to their contents. It omits the paths of non-empty structs, because a struct always exists and
-/// is not added by a client.
+/// Groups list items by identity. Some built-in lists, such as `env`, may repeat a key.
+pub(super) fn by_identity<'v>(
+    table: &Table,
+    item: TypeId,
+    keys: Option<&[String]>,
+    list: &'v [Value],
+) -> BTreeMap<Element, Vec<&'v Value>> {
+    let mut groups: BTreeMap<Element, Vec<&Value>> = BTreeMap::new();
+    for value in list {
+        if let Some(id) = identity(table, item, keys, value) {
+            groups.entry(id).or_default().push(value);
+        }
+    }
+    groups
+}
+
+/// Returns the fields of the items with one identity. Several such items are owned together, as one leaf.
+fn item_fields(table: &Table, item: TypeId, items: &[&Value]) -> Set {
+    match items {
+        [] => Set::default(),
+        [only] => subtree_fields(table, Some(item), only),
+        _ => Set::leaf(),
+    }
+}
+
+/// Returns the field set of an added or removed subtree. Unlike the set of an applied configuration, it
+/// includes the path of every container.
 pub(super) fn subtree_fields(table: &Table, ty: Option<TypeId>, value: &Value) -> Set {
-    let mut set = named(table, ty, value);
-    set.here |= match ty.map(|id| &table.get(id).shape) {
-        Some(Shape::Object { .. }) => is_empty_container(value),
-        _ => true,
-    };
-    mark_maps(table, ty, value, &mut set);
-    set
-}
-
-fn mark_maps(table: &Table, ty: Option<TypeId>, value: &Value, set: &mut Set) {
-    let (Walk::Fields(id), Value::Object(map)) = (walk(table, ty), value) else { return };
-    if id.is_none_or(|id| matches!(table.get(id).shape, Shape::Map { .. })) {
-        set.here = true;
-    }
-    for (name, value) in map.iter().filter(|(_, value)| value.is_object()) {
-        if let Some(below) = set.below.get_mut(&Element::Field(name.clone())) {
-            mark_maps(table, field_type(table, id, name).0, value, below);
+    let mut set = Set::leaf();
+    match (walk(table, ty), value) {
+        (Walk::Fields(id), Value::Object(map)) => {
+            for (name, value) in map {
+                let below = subtree_fields(table, field_type(table, id, name).0, value);
+                set.insert(Element::Field(name.clone()), below);
+            }
         }
+        (Walk::Items { item, keys }, Value::Array(list)) => {
+            for (id, items) in by_identity(table, item, keys, list) {
+                set.insert(id, item_fields(table, item, &items));
+            }
+        }
+        _ => {}
     }
+    set
 }
 
 /// Merges `applied` into `live`. Applied fields take precedence, and other fields are preserved.
@@ -309,9 +335,15 @@ fn merged_items(
         list.iter().map(|v| identity(table, item, keys, v)).collect()
     };
     let (live_ids, applied_ids) = (ids(&live), ids(applied));
-    // Among items with the same key, the first one wins.
-    let places: BTreeMap<_, _> = live_ids.iter().enumerate().rev().map(|(at, id)| (id, at)).collect();
     let is_applied: BTreeSet<_> = applied_ids.iter().collect();
+    let mut places = BTreeMap::new();
+    for (at, id) in live_ids.iter().enumerate().filter(|(_, id)| is_applied.contains(id)) {
+        // An applied item replaces live items that share a key, at the position of the first one.
+        let first = *places.entry(id).or_insert(at);
+        if first != at {
+            live[first] = Value::Null;
+        }
+    }
     let mut result = Vec::with_capacity(live.len() + applied.len());
     let mut next_live = 0;
     for (value, id) in applied.iter().zip(&applied_ids) {

@@ -132,7 +132,7 @@ fn text(value: Option<&Value>) -> String {
 }
 
 /// Whether the field is a non-pointer struct that Go always serializes.
-fn is_always_serialized(table: &Table, field: &Field) -> bool {
+pub(crate) fn is_always_serialized(table: &Table, field: &Field) -> bool {
     let named = !table.get(field.ty).name.is_empty();
     let object = matches!(table.get(field.ty).shape, Shape::Object { .. });
     !table.is_custom() && named && object && !field.go.pointer && !field.go.omit_zero

@@ -32,6 +32,7 @@ pub use check::{
 };
 pub use custom::SchemaError;
 pub use defaults::apply_defaults;
+pub(crate) use defaults::is_always_serialized;
 pub use limits::CAUSES_MAX;
 pub(crate) use limits::DOCUMENT_OBJECTS_MAX;
 pub use parse::{Decoded, ParseError, Tree, parse_json};

@@ -291,6 +291,8 @@ fn stateful_set_defaults(object: &mut Value) {
 }
 
 fn daemon_set_defaults(object: &mut Value) {
+    // As upstream, the annotation exists before admission, so the creator owns it.
+    set_default(object, &["metadata", "annotations", TEMPLATE_GENERATION], "0");
     set_default(object, &["spec", "revisionHistoryLimit"], 10);
     set_default(object, &["spec", "updateStrategy", "type"], "RollingUpdate");
     if text(object, "/spec/updateStrategy/type") == "RollingUpdate" {
