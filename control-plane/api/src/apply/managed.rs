@@ -5,8 +5,16 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json, value::RawValue};
 
-use super::{Manager, set::Set, walk::Difference};
-use crate::{pointer::Pointer as _, status::Status};
+use super::{
+    Manager,
+    set::Set,
+    walk::{Difference, collapse_atomic},
+};
+use crate::{
+    pointer::Pointer as _,
+    schema::{Table, TypeId},
+    status::Status,
+};
 
 /// The kind of operation through which a manager acquired its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -271,6 +279,13 @@ impl Managers {
             oldest.time = entry.time;
             oldest.fields.add(entry.fields);
             excess -= 1;
+        }
+    }
+
+    /// Adapts the parsed entries to a custom resource's current schema, which may have changed since.
+    pub(super) fn follow_schema(&mut self, table: &Table, ty: TypeId) {
+        if table.is_custom() {
+            self.entries.iter_mut().for_each(|entry| collapse_atomic(table, Some(ty), &mut entry.fields));
         }
     }
 

@@ -73,6 +73,7 @@ pub fn apply(
     let empty = Value::Object(serde_json::Map::new());
     let live = live.unwrap_or(&empty);
     let mut managers = Managers::read(live)?;
+    managers.follow_schema(table, ty);
     if managers.is_empty() && !live.as_object().is_some_and(serde_json::Map::is_empty) {
         // The object has no `managedFields`, so attribute its existing fields to the placeholder manager
         // `before-first-apply`.
@@ -222,6 +223,7 @@ pub fn track(
     if live.is_some() && managers.is_empty() {
         return Ok(());
     }
+    managers.follow_schema(table, ty);
     record_update(&mut managers, walk::compare(table, ty, live.unwrap_or(&empty), new), manager);
     managers.write(new);
     Ok(())
@@ -243,6 +245,7 @@ pub fn track_text(
     let Some(record) = record else { return Ok(None) };
     let difference = walk::compare(table, ty, live, new);
     let mut managers = Managers::from_text(record, manager, &difference)?;
+    managers.follow_schema(table, ty);
     record_update(&mut managers, difference, manager);
     Ok(managers.into_text())
 }

@@ -389,3 +389,31 @@ fn items_that_share_a_key_are_owned_and_replaced_together() {
     let forced = applied(Some(&updated), once.clone(), "me", true).unwrap();
     assert_eq!((&forced["spec"], owned(&forced, "updater")), (&once["spec"], Value::Null));
 }
+
+#[test]
+fn the_fields_of_a_claim_reference_have_separate_owners() {
+    let table = Table::builtin();
+    let ty = table.kind(&GroupVersionKind::new("", "v1", "PersistentVolume")).unwrap();
+    let volume = json!({"metadata": {"name": "v"}, "spec": {"claimRef": {"name": "c"}}});
+    let live = apply(table, ty, None, &volume, &by("me"), false).unwrap();
+    let mut bound = live.clone();
+    bound["spec"]["claimRef"]["uid"] = json!("1");
+    track(table, ty, Some(&live), &mut bound, &by("binder")).unwrap();
+    assert_eq!(apply(table, ty, Some(&bound), &volume, &by("me"), false).unwrap()["spec"], bound["spec"]);
+}
+
+/// Applies `spec` to a custom resource whose `spec` is a map of the given `x-kubernetes-map-type`.
+fn applied_map(kind: &str, live: Option<&Value>, spec: Value, name: &str) -> Result<Value, Status> {
+    let gvk = GroupVersionKind::new("example.com", "v1", "Release");
+    let map =
+        json!({"type": "object", "additionalProperties": {"type": "integer"}, "x-kubernetes-map-type": kind});
+    let table = Table::custom(&gvk, &json!({"type": "object", "properties": {"spec": map}})).unwrap();
+    let config = json!({"metadata": {"name": "r"}, "spec": spec});
+    apply(&table, table.kind(&gvk).unwrap(), live, &config, &by(name), false)
+}
+
+#[test]
+fn the_owner_of_a_key_owns_the_map_once_it_is_atomic() {
+    let live = applied_map("granular", None, json!({"a": 1}), "me").unwrap();
+    assert_eq!(applied_map("atomic", Some(&live), json!({"b": 1}), "you").unwrap_err().code, 409);
+}

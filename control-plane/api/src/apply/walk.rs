@@ -39,6 +39,9 @@ pub(super) fn walk(table: &Table, ty: Option<TypeId>) -> Walk<'_> {
 pub(super) fn field_type(table: &Table, ty: Option<TypeId>, name: &str) -> (Option<TypeId>, bool) {
     let Some(ty) = ty else { return (None, false) };
     match table.field(ty, name) {
+        // Object references are atomic, except for a PersistentVolume's: its user names the claim, and the
+        // controller adds the UID. A deduced type makes the fields separate.
+        Some(_) if name == "claimRef" && !table.is_custom() => (None, true),
         Some(field) => (Some(field.ty), true),
         None => match &table.get(ty).shape {
             Shape::Map { value, .. } => (Some(*value), false),
@@ -292,6 +295,25 @@ pub(super) fn subtree_fields(table: &Table, ty: Option<TypeId>, value: &Value) -
         _ => {}
     }
     set
+}
+
+/// Replaces the paths inside each atomic value with the path of that value. A set has such paths if it was
+/// recorded before the schema made the value atomic.
+pub(super) fn collapse_atomic(table: &Table, ty: Option<TypeId>, set: &mut Set) {
+    let how = walk(table, ty);
+    if matches!(how, Walk::Leaf) && !set.below.is_empty() {
+        *set = Set::leaf();
+    }
+    for (element, below) in &mut set.below {
+        let ty = match (&how, element) {
+            (Walk::Fields(id), Element::Field(name)) => field_type(table, *id, name).0,
+            (Walk::Items { item, .. }, _) => Some(*item),
+            _ => None,
+        };
+        if ty.is_some() {
+            collapse_atomic(table, ty, below);
+        }
+    }
 }
 
 /// Merges `applied` into `live`. Applied fields take precedence, and other fields are preserved.
