@@ -57,7 +57,7 @@ pub fn apply(
 ) -> Result<Value, Status> {
     if applied
         .pointer("/metadata/managedFields")
-        .is_some_and(|fields| fields.as_array().is_none_or(|f| !f.is_empty()))
+        .is_some_and(|fields| !fields.is_null() && fields.as_array().is_none_or(|f| !f.is_empty()))
     {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }

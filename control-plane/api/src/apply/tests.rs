@@ -417,3 +417,20 @@ fn the_owner_of_a_key_owns_the_map_once_it_is_atomic() {
     let live = applied_map("granular", None, json!({"a": 1}), "me").unwrap();
     assert_eq!(applied_map("atomic", Some(&live), json!({"b": 1}), "you").unwrap_err().code, 409);
 }
+
+#[test]
+fn an_applied_empty_map_survives_the_pruning_of_its_keys() {
+    let live = applied_map("granular", None, json!({"a": 1}), "me").unwrap();
+    assert_eq!(applied_map("granular", Some(&live), json!({}), "me").unwrap()["spec"], json!({}));
+}
+
+#[test]
+fn an_applied_null_clears_a_scalar_and_conflicts_with_its_owner() {
+    let (table, ty) = deployment();
+    let live = applied(None, config(json!({"replicas": 3})), "me", false).unwrap();
+    let mut cleared = config(json!({"replicas": null, "strategy": null}));
+    schema::check_applied(table, ty, &mut cleared, false).unwrap();
+    assert_eq!(applied(Some(&live), cleared.clone(), "you", false).unwrap_err().code, 409);
+    let forced = applied(Some(&live), cleared, "you", true).unwrap();
+    assert_eq!((&forced["spec"], owned(&forced, "you")), (&json!({}), json!({"f:spec": {"f:replicas": {}}})));
+}

@@ -81,7 +81,7 @@ pub(super) fn identity(
     let mut key = Map::new();
     for name in keys {
         let default = || table.field(item, name).and_then(|field| field.default.clone());
-        if let Some(part) = value.get(name).cloned().or_else(default) {
+        if let Some(part) = value.get(name).filter(|part| !part.is_null()).cloned().or_else(default) {
             key.insert(name.clone(), part);
         }
     }
@@ -412,11 +412,7 @@ fn remove_stale(table: &Table, ty: Option<TypeId>, value: &mut Value, stale: &Se
                 if if declared { kept.is_none() } else { below.here } {
                     map.remove(name);
                 } else if let Some(child) = map.get_mut(name) {
-                    let was_empty = is_empty_container(child);
                     remove_stale(table, field_type(table, id, name).0, child, below, kept);
-                    if !was_empty && is_empty_container(child) {
-                        map.remove(name);
-                    }
                 }
             }
         }
