@@ -23,9 +23,7 @@ impl Validator {
     }
 
     fn compile(schema: &Value, patterns: Patterns) -> Result<Self, SchemaError> {
-        let mut root = node(schema, &mut Vec::new(), &RefCell::new(patterns))?;
-        // `apiVersion` and `kind` are validated together with the metadata.
-        root.properties.retain(|(name, _)| !matches!(name.as_str(), "apiVersion" | "kind"));
+        let root = node(schema, &mut Vec::new(), &RefCell::new(patterns))?;
         Ok(Self { root })
     }
 }

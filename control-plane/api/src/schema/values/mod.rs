@@ -187,7 +187,8 @@ pub fn blocks_rules(causes: &[Cause]) -> bool {
 }
 
 fn walk(node: &Node, new: &Value, old: Option<&Value>, path: &Path<'_>, found: &mut Findings) {
-    if old == Some(new) {
+    // As upstream, the object as a whole is never ratcheted.
+    if !matches!(path, Path::Root) && old.is_some_and(|old| is_unchanged(node, new, old)) {
         return;
     }
     found.passed += 1;
@@ -211,6 +212,29 @@ fn walk(node: &Node, new: &Value, old: Option<&Value>, path: &Path<'_>, found: &
     }
     if let Value::Object(map) = new {
         properties(node, map, old, path, found);
+    }
+}
+
+/// Compares a value with its previous state, ignoring the order of lists of type `map`.
+fn is_unchanged(node: &Node, new: &Value, old: &Value) -> bool {
+    match (new, old, &node.items) {
+        (Value::Object(new), Value::Object(old), _) => {
+            new.len() == old.len()
+                && new.iter().all(|(key, new)| {
+                    match (old.get(key), node.property(key).or(node.additional.as_deref())) {
+                        (Some(old), Some(of)) => is_unchanged(of, new, old),
+                        (old, _) => old == Some(new),
+                    }
+                })
+        }
+        (Value::Array(new), Value::Array(list), Some(of))
+            if matches!(node.list, Some(ListKind::Map { .. })) =>
+        {
+            let before = lists::OldItems::new(node, Some(old));
+            let is_kept = |(at, item)| before.of(at, item).is_some_and(|old| is_unchanged(of, item, old));
+            new.len() == list.len() && new.iter().enumerate().all(is_kept)
+        }
+        _ => new == old,
     }
 }
 
@@ -390,7 +414,9 @@ fn properties(
     if let Some(max) = node.max_properties.filter(|max| n > *max) {
         found.add(Cause::too_many(path.to_string(), map.len(), bound(max)));
     }
-    let before = |key: &str| old.and_then(|old| old.get(key));
+    // The old object was converted to the requested version, so its type says nothing about earlier writes.
+    let is_type = |key: &str| matches!((path, key), (Path::Root, "apiVersion" | "kind"));
+    let before = |key: &str| old.filter(|_| !is_type(key)).and_then(|old| old.get(key));
     for (key, value) in map {
         let of = node.property(key).or(node.additional.as_deref());
         if let Some(of) = of {

@@ -159,3 +159,21 @@ fn errors_do_not_repeat_a_long_key() {
     let found = faults(&schema, json!({"€".repeat(10_000): 1}), None);
     assert!(found[0].len() < 2_000);
 }
+
+#[test]
+fn a_reordered_keyed_list_is_unchanged() {
+    let list = json!({"type": "array", "maxItems": 1, "x-kubernetes-list-type": "map",
+        "x-kubernetes-list-map-keys": ["id"], "items": {"type": "object"}});
+    let schema = json!({"type": "object", "minProperties": 2, "properties": {"all": list}});
+    let with = |first: u8, second: u8| json!({"all": [{"id": first}, {"id": second}]});
+    assert_eq!(faults(&schema, with(2, 1), Some(with(1, 2))), [""; 0]);
+    assert_eq!(faults(&schema, with(3, 1), Some(with(1, 2))).len(), 2);
+}
+
+#[test]
+fn a_rule_for_the_api_version_is_not_ratcheted() {
+    let schema =
+        json!({"type": "object", "properties": {"apiVersion": {"type": "string", "enum": ["a/v1"]}}});
+    let object = json!({"apiVersion": "a/v2"});
+    assert_eq!(Validator::new(&schema).unwrap().validate(&object, Some(&object)).len(), 1);
+}
