@@ -40,6 +40,19 @@ impl Builder {
         }
     }
 
+    /// Adds a copy of an object type whose fields have the given defaults. Its name still finds the original.
+    pub(super) fn with_defaults(
+        &mut self,
+        id: TypeId,
+        default: impl Fn(&str) -> Option<serde_json::Value>,
+    ) -> TypeId {
+        let mut copy = self.types[id.0 as usize].clone();
+        if let Shape::Object { fields, .. } = &mut copy.shape {
+            fields.iter_mut().for_each(|field| field.default = default(&field.name));
+        }
+        self.push(copy)
+    }
+
     /// Removes and returns an object's fields. Returns an empty list for other shapes.
     pub(super) fn take_fields(&mut self, id: TypeId) -> Vec<Field> {
         match &mut self.types[id.0 as usize].shape {

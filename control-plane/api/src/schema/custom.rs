@@ -56,6 +56,23 @@ impl Compiler {
         vec![plain_field("apiVersion", text), plain_field("kind", text), plain_field("metadata", meta)]
     }
 
+    /// Returns the standard fields with the defaults that an embedded resource's `properties` give them.
+    fn embedded_fields(&mut self, properties: &Value) -> Vec<Field> {
+        let mut fields = self.common_fields();
+        for field in &mut fields {
+            let property = &properties[&field.name];
+            field.default = property.get("default").cloned();
+            if field.name == "metadata" {
+                field.default.iter_mut().for_each(prune_metadata);
+                if property["properties"].is_object() {
+                    let default = |name: &str| property["properties"][name].get("default").cloned();
+                    field.ty = self.builder.with_defaults(field.ty, default);
+                }
+            }
+        }
+        fields
+    }
+
     fn compile(&mut self, schema: &Value, path: &mut Vec<String>) -> Result<TypeId, SchemaError> {
         if self.builder.len() >= CUSTOM_TYPES_MAX || path.len() >= CUSTOM_DEPTH_MAX {
             return Err(SchemaError::at(path, "the schema is too large"));
@@ -63,7 +80,7 @@ impl Compiler {
         let shape = self.shape(schema, path)?;
         let null_element = match schema.get("default") {
             _ if schema["nullable"] == true => NullElement::Kept,
-            Some(default) if is_element(path) => NullElement::Defaulted(default.clone()),
+            Some(default) if is_element(path) => NullElement::Defaulted(pruned(schema, default)),
             _ => NullElement::Pruned,
         };
         Ok(self.builder.element(shape, null_element))
@@ -107,7 +124,7 @@ impl Compiler {
         let required = texts(&schema["required"]);
         // An embedded resource has the standard `apiVersion`, `kind` and `metadata` fields.
         let is_embedded = schema["x-kubernetes-embedded-resource"] == true;
-        let mut fields = if is_embedded { self.common_fields() } else { Vec::new() };
+        let mut fields = if is_embedded { self.embedded_fields(&schema["properties"]) } else { Vec::new() };
         for (name, property) in schema["properties"].as_object().unwrap_or(&Map::new()) {
             path.push(format!("properties[{name}]"));
             let ty = self.compile(property, path)?;
@@ -119,7 +136,7 @@ impl Compiler {
                 doc: self.doc(property),
                 required: required.contains(name),
                 nullable: property["nullable"] == true,
-                default: property.get("default").cloned(),
+                default: property.get("default").map(|default| pruned(property, default)),
                 ..plain_field(name, ty)
             });
         }
@@ -139,6 +156,32 @@ impl SchemaError {
     pub(super) fn at(path: &[String], what: &str) -> Self {
         Self { path: path.join("."), what: what.to_owned(), value: String::new() }
     }
+}
+
+/// Returns a default without the unknown metadata fields of the resources that it embeds.
+fn pruned(schema: &Value, default: &Value) -> Value {
+    match default {
+        Value::Array(items) => items.iter().map(|item| pruned(&schema["items"], item)).collect(),
+        Value::Object(fields) => {
+            let field = |(name, value): (&String, &Value)| {
+                let of = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+                let mut value = pruned(of, value);
+                if name == "metadata" && schema["x-kubernetes-embedded-resource"] == true {
+                    prune_metadata(&mut value);
+                }
+                (name.clone(), value)
+            };
+            fields.iter().map(field).collect()
+        }
+        _ => default.clone(),
+    }
+}
+
+fn prune_metadata(metadata: &mut Value) {
+    let builtin = Table::builtin();
+    let ty = builtin.by_name(OBJECT_META).expect("the built-in table has ObjectMeta");
+    // A wrong type is reported when an object that has this default is next written.
+    _ = super::check(builtin, ty, metadata, true);
 }
 
 fn is_element(path: &[String]) -> bool {

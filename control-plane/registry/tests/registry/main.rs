@@ -8,6 +8,7 @@ mod admission;
 mod certificates;
 mod conversions;
 mod custom;
+mod definitions;
 mod deletion;
 mod devices;
 mod emulation;

@@ -419,14 +419,17 @@ pub(super) fn prune_nested(schema: &mut Value) {
     }
 }
 
-/// Whether pruning would remove any field from a value.
-fn has_unknown_fields(schema: &Value, value: &Value) -> bool {
+/// Whether pruning would remove any field from the schema's default. Unknown fields in embedded metadata do
+/// not count, because compiling the schema drops them.
+fn has_unknown_fields(schema: &Value) -> bool {
     let kind = GroupVersionKind::new("example.com", "v1", "Default");
     let Ok(table) = Table::custom(&kind, &json!({"type": "object", "properties": {"value": schema}})) else {
         return false;
     };
-    let unknown =
-        table.kind(&kind).and_then(|ty| check(&table, ty, &mut json!({"value": value}), false).ok());
+    let unknown = table.kind(&kind).and_then(|ty| {
+        let default = &table.field(ty, "value")?.default;
+        check(&table, ty, &mut json!({"value": default}), false).ok()
+    });
     unknown.is_some_and(|unknown| !unknown.is_empty())
 }
 
@@ -438,7 +441,7 @@ fn defaults(path: &str, schema: &Value, default: &Value, causes: &mut Vec<Cause>
     let has_fields = default.is_array() || default.as_object().is_some_and(|fields| !fields.is_empty());
     // Skip the unknown field check for defaults under `metadata`, whose fields a CRD schema does not have to
     // declare.
-    if has_fields && !path.contains("properties[metadata]") && has_unknown_fields(schema, default) {
+    if has_fields && !path.contains("properties[metadata]") && has_unknown_fields(schema) {
         causes.push(Cause::invalid(path, default, "must not have unknown fields"));
     }
     let Ok(validator) = api::schema::Validator::new(schema) else { return };

@@ -1,0 +1,39 @@
+//! How the details of a CRD affect its status and its custom resources.
+
+use serde_json::{Value, json};
+
+use crate::{
+    custom::{boat, boats, definition},
+    support::world,
+};
+
+/// Returns the schemas of the fields under `spec` in the CRD's version with the given index.
+fn spec_fields(definition: &mut Value, version: usize) -> &mut Value {
+    let schema = &mut definition["spec"]["versions"][version]["schema"]["openAPIV3Schema"];
+    &mut schema["properties"]["spec"]["properties"]
+}
+
+#[tokio::test]
+async fn an_embedded_resource_gets_its_defaults_without_unknown_metadata() {
+    let world = world().await;
+    let text = |default: &str| json!({"type": "string", "default": default});
+    let embedded = |metadata: Value| {
+        json!({"type": "object", "x-kubernetes-embedded-resource": true,
+            "properties": {"apiVersion": text("v1"), "kind": text("Raft"), "metadata": metadata}})
+    };
+    let metadata = json!({"name": "r", "unknown": "x"});
+    let mut defined = definition();
+    let fields = spec_fields(&mut defined, 0);
+    fields["a"] =
+        embedded(json!({"type": "object", "properties": {"name": text("r"), "unknown": text("x")}}));
+    fields["b"] = embedded(json!({"type": "object", "default": metadata}));
+    fields["c"] = embedded(json!({"type": "object"}));
+    fields["c"]["default"] = json!({"apiVersion": "v1", "kind": "Raft", "metadata": metadata});
+    world.define_as(defined).await;
+    let object = boat("a", json!({"sail": "gaff", "a": {"metadata": {}}, "b": {}}));
+    let created = world.create_at(&boats("v1", ""), object).await.unwrap();
+    for field in ["a", "b", "c"] {
+        let expect = json!({"apiVersion": "v1", "kind": "Raft", "metadata": {"name": "r"}});
+        assert_eq!(created["spec"][field], expect, "{field}");
+    }
+}
