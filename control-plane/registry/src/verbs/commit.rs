@@ -404,6 +404,12 @@ impl Core {
         }
         let mut object = api::json::trusted::from_slice(&wire).map_err(Status::internal)?;
         if row.is_custom() {
+            // A write has only the defaults of its own version, but a read would add those of the stored one.
+            let stored =
+                row.location.as_ref().and_then(|at| at.declared.get(rules::text(&object, "/apiVersion")));
+            if let Some(schema) = stored {
+                api::schema::apply_defaults(schema.table(), schema.ty, &mut object);
+            }
             object = self.as_version(row, object, &row.api_version()).await?;
         }
         conversion::to_served(row, &mut object);

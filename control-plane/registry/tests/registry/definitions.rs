@@ -37,3 +37,13 @@ async fn an_embedded_resource_gets_its_defaults_without_unknown_metadata() {
         assert_eq!(created["spec"][field], expect, "{field}");
     }
 }
+
+#[tokio::test]
+async fn the_response_to_a_write_has_the_defaults_of_the_storage_version() {
+    let world = world().await;
+    let mut defined = definition();
+    spec_fields(&mut defined, 0)["replicas"]["default"] = json!(2);
+    world.define_as(defined).await;
+    let object = json!({"metadata": {"name": "a"}, "spec": {"sail": "gaff"}});
+    assert_eq!(world.create_at(&boats("v1beta1", ""), object).await.unwrap()["spec"]["replicas"], 2);
+}
