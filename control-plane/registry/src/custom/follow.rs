@@ -153,6 +153,7 @@ impl Follower {
             && !catalog::is_builtin(self.core.options.apis, group, plural, kind);
         let before = self.known.remove(&name).filter(|known| meta::uid(&known.brief) == meta::uid(&brief));
         let converter = self.core.options.converters.get(&name).cloned().unwrap_or_default();
+        let is_replaced = before.as_ref().is_some_and(|known| known.built_from != built_from);
         let rows = match before {
             Some(known) if known.built_from == built_from => known.rows,
             _ if !is_served => Vec::new(),
@@ -165,6 +166,10 @@ impl Follower {
         self.known
             .insert(name.clone(), CachedDefinition { brief: brief.clone(), built_from, rows: rows.clone() });
         self.publish();
+        if is_replaced && let Some(location) = rows.first().and_then(|row| row.location.as_ref()) {
+            // Replacing the cache ends its watches, which would keep the old defaults and conversion.
+            self.core.storage.cache_without_loading(location);
+        }
         if is_changed {
             self.update_status(&name).await;
         }

@@ -1,9 +1,13 @@
 //! How the details of a CRD affect its status and its custom resources.
 
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use registry::WatchOptions;
 use serde_json::{Value, json};
 
 use crate::{
-    custom::{boat, boats, definition},
+    custom::{boat, boats, definition, definitions},
     support::world,
 };
 
@@ -46,4 +50,14 @@ async fn the_response_to_a_write_has_the_defaults_of_the_storage_version() {
     world.define_as(defined).await;
     let object = json!({"metadata": {"name": "a"}, "spec": {"sail": "gaff"}});
     assert_eq!(world.create_at(&boats("v1beta1", ""), object).await.unwrap()["spec"]["replicas"], 2);
+}
+
+#[tokio::test]
+async fn watches_end_when_their_definition_changes() {
+    let world = world().await;
+    let mut defined = world.define().await;
+    let mut watch = world.registry.watch(&boats("v1", "").scope, &WatchOptions::default()).await.unwrap();
+    spec_fields(&mut defined, 0)["replicas"]["default"] = json!(2);
+    world.merge(&definitions("boats.example.com"), json!({"spec": defined["spec"]})).await.unwrap();
+    assert!(tokio::time::timeout(Duration::from_secs(30), watch.next()).await.unwrap().is_none());
 }
