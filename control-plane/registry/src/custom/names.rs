@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{
     strategy::{
-        definition::Approval,
+        definition::{Approval, has_valid_ca_bundle},
         pod::set_condition,
         rules::{items, text},
     },
@@ -35,8 +35,12 @@ pub(super) fn settle<'a>(definition: &Value, all: impl Iterator<Item = &'a Value
     }
     let is_accepted = is_true(&settled, "NamesAccepted");
     if is_accepted && !is_true(&settled, "Established") {
-        let why = ("InitialNamesAccepted", "the initial names have been accepted");
-        condition(&mut settled, "Established", "True", why, now);
+        // A manifest may hold a placeholder until a CA injector replaces it.
+        let (status, why) = match has_valid_ca_bundle(definition) {
+            true => ("True", ("InitialNamesAccepted", "the initial names have been accepted")),
+            false => ("False", ("InvalidCABundle", "the conversion webhook's caBundle has no certificate")),
+        };
+        condition(&mut settled, "Established", status, why, now);
     }
     if let Some((approval, why)) = Approval::of(definition) {
         let (status, reason) = match approval {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{
     custom::{boat, boats, definition, definitions},
-    support::world,
+    support::{until, world},
 };
 
 /// Returns the schemas of the fields under `spec` in the CRD's version with the given index.
@@ -60,4 +60,20 @@ async fn watches_end_when_their_definition_changes() {
     spec_fields(&mut defined, 0)["replicas"]["default"] = json!(2);
     world.merge(&definitions("boats.example.com"), json!({"spec": defined["spec"]})).await.unwrap();
     assert!(tokio::time::timeout(Duration::from_secs(30), watch.next()).await.unwrap().is_none());
+}
+
+#[tokio::test]
+async fn a_definition_is_established_only_with_a_valid_ca_bundle() {
+    let world = world().await;
+    let (mut defined, target) = (definition(), definitions("boats.example.com"));
+    defined["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"],
+        "clientConfig": {"url": "https://example.com", "caBundle": "Cg=="}}});
+    world.create_at(&definitions(""), defined).await.unwrap();
+    let has = async |reason: &str| world.read(&target).await.unwrap()["status"].to_string().contains(reason);
+    let with =
+        |bundle: Value| json!({"spec": {"conversion": {"webhook": {"clientConfig": {"caBundle": bundle}}}}});
+    until("the refusal", async || has("InvalidCABundle").await).await;
+    world.merge(&target, with(Value::Null)).await.unwrap();
+    until("the CRD to be established", async || has("InitialNamesAccepted").await).await;
+    assert_eq!(world.merge(&target, with("Cg==".into())).await.unwrap_err().code, 422);
 }

@@ -8,6 +8,7 @@ mod schema;
 mod spec;
 
 use api::status::Cause;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 
 use super::{
@@ -21,6 +22,14 @@ pub(crate) use spec::storage_version;
 
 /// The finalizer that keeps a CRD until all its custom resources are deleted.
 pub(crate) const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
+
+const CA_BUNDLE: &str = "/spec/conversion/webhook/clientConfig/caBundle";
+
+/// Whether the conversion webhook's CA bundle is absent or contains a certificate.
+pub(crate) fn has_valid_ca_bundle(definition: &Value) -> bool {
+    let bundle = STANDARD.decode(text(definition, CA_BUNDLE));
+    bundle.is_ok_and(|pem| pem.is_empty() || api::pem::certificates(&pem).next().is_some())
+}
 
 /// The CustomResourceDefinition strategy.
 pub(super) struct Definition;
@@ -80,6 +89,14 @@ impl Strategy for Definition {
         if is_established {
             immutable("spec.scope", "/spec/scope", old, new, causes);
             immutable("spec.names.kind", "/spec/names/kind", old, new, causes);
+            if has_valid_ca_bundle(old) && !has_valid_ca_bundle(new) {
+                let field = "spec.conversion.webhookClientConfig.caBundle";
+                causes.push(Cause::invalid(
+                    field,
+                    &text(new, CA_BUNDLE).into(),
+                    "must contain a PEM certificate",
+                ));
+            }
         }
         immutable("spec.group", "/spec/group", old, new, causes);
         immutable("spec.names.plural", "/spec/names/plural", old, new, causes);
