@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use registry::WatchOptions;
+use registry::{WatchOptions, WriteOptions};
 use serde_json::{Value, json};
 
 use crate::{
@@ -76,4 +76,16 @@ async fn a_definition_is_established_only_with_a_valid_ca_bundle() {
     world.merge(&target, with(Value::Null)).await.unwrap();
     until("the CRD to be established", async || has("InitialNamesAccepted").await).await;
     assert_eq!(world.merge(&target, with("Cg==".into())).await.unwrap_err().code, 422);
+}
+
+#[tokio::test]
+async fn a_definition_is_terminating_from_the_moment_of_its_deletion() {
+    let world = world().await;
+    let (target, options) = (definitions("boats.example.com"), WriteOptions::default());
+    let resource_version = api::meta::resource_version(&world.define().await).to_owned();
+    world.registry.delete(&world.caller, &target, Value::Null, &options).await.unwrap();
+    let since = WatchOptions { resource_version, ..WatchOptions::default() };
+    let mut watch = world.registry.watch(&target.scope, &since).await.unwrap();
+    let deleted = watch.next().await.unwrap().unwrap().object.unwrap().json.bytes();
+    assert!(String::from_utf8_lossy(&deleted).contains("InstanceDeletionPending"));
 }

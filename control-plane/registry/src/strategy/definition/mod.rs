@@ -73,6 +73,10 @@ impl Strategy for Definition {
         {
             held.push(CLEANUP.into());
         }
+        let now = text(object, "/metadata/deletionTimestamp").to_owned();
+        let why =
+            json!({"reason": "InstanceDeletionPending", "message": "the custom resources will be deleted"});
+        super::pod::set_condition(object, "Terminating", "True", &now, why);
     }
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
