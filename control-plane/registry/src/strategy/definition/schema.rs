@@ -41,6 +41,8 @@ const ROOT_FIELDS: [&str; 22] = [
 const UNSUPPORTED: [&str; 6] =
     ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
 
+const ONE_ITEM_SCHEMA: &str = "items must be a schema object and not an array";
+
 /// The position of a node in a schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
@@ -136,7 +138,7 @@ fn node(path: &str, schema: &Value, level: Level, may_default: bool, causes: &mu
             causes.push(Cause::required(at("items"), "must be specified"));
         }
         Value::Array(_) => {
-            causes.push(Cause::forbidden(at("items"), "items must be a schema object and not an array"));
+            causes.push(Cause::forbidden(at("items"), ONE_ITEM_SCHEMA));
         }
         of @ Value::Object(_) => node(&at("items"), of, Level::Item, may_default, causes),
         _ => {}
@@ -388,6 +390,9 @@ fn nested(path: &str, declared: &str, schema: &Value, outside: &Value, causes: &
             Some(outside) => nested(&here, &there, property, outside, causes),
         }
     }
+    if schema["items"].is_array() {
+        causes.push(Cause::forbidden(format!("{path}.items"), ONE_ITEM_SCHEMA));
+    }
     if schema["items"].is_object() {
         let (here, there) = (format!("{path}.items"), format!("{declared}.items"));
         match &outside["items"] {
@@ -478,6 +483,14 @@ pub(super) fn unknown_formats(schema: &Value, found: &mut Vec<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_nested_constraint_has_one_schema_for_all_items() {
+        let list = json!({"type": "array", "items": {"type": "string"}, "not": {"items": [{}]}});
+        let mut causes = Vec::new();
+        validate("schema", &json!({"type": "object", "properties": {"a": list}}), false, &mut causes);
+        assert_eq!(causes[0].field, "schema.properties[a].not.items");
+    }
 
     #[test]
     fn causes_are_bounded_in_number_and_size() {
