@@ -156,7 +156,10 @@ pub fn resources(context: &Context, group: &str, version: &str) -> Result<Respon
     let rows: Vec<_> = catalog.rows().iter().filter(|r| r.group == group && r.version == version).collect();
     let first = rows.first().ok_or_else(Status::no_such_resource)?;
     let mut resources: Vec<ApiResource<'_>> = rows.iter().flat_map(|row| entries(row)).collect();
-    resources.sort_by(|a, b| a.name.cmp(&b.name));
+    // As upstream, a custom resource is followed by `status` and then `scale`.
+    if rows.iter().any(|row| !row.is_custom()) {
+        resources.sort_by(|a, b| a.name.cmp(&b.name));
+    }
     let group_version = first.api_version();
     Ok(reply::json(
         200,

@@ -54,7 +54,12 @@ fn parse_column(column: &Value) -> Option<Column> {
         name: text("name"),
         kind: text("type"),
         format: text("format"),
-        description: text("description"),
+        description: match text("description") {
+            given if given.is_empty() => {
+                format!("Custom resource definition column (in JSONPath format): {}", text("jsonPath"))
+            }
+            given => given,
+        },
         priority: cell::number(column, "/priority"),
         path: parse(&text("jsonPath"))?,
     })
@@ -180,6 +185,11 @@ mod tests {
                 assert_same_row(&Printer::custom(columns.into()), &object);
             }
         }
+    }
+
+    #[test]
+    fn a_column_without_a_description_names_its_path() {
+        assert!(parse_column(&json!({"jsonPath": ".spec"})).unwrap().description.ends_with(": .spec"));
     }
 
     #[test]

@@ -1,13 +1,13 @@
 //! Builds the catalog resources for a CRD's served versions.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use api::{
     GroupVersionKind,
     schema::{Table, Validator},
 };
 use expressions::rules::Rules;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{embedded::Embedded, resource::CustomResource};
 use crate::{
@@ -35,7 +35,7 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
     let stored = storage_version(definition);
     let schema = |version: &Value| {
         let kind = kind(text(version, "/name"));
-        let table = Table::custom(&kind, &version["schema"]["openAPIV3Schema"]);
+        let table = Table::custom(&kind, &published(version));
         let table = table.map_err(|why| {
             tracing::warn!(definition = api::meta::name(definition), %why, "a schema cannot be compiled");
         });
@@ -116,6 +116,17 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
     served.collect()
 }
 
+/// Returns a version's schema as OpenAPI publishes it, with its selectable fields.
+fn published(version: &Value) -> Cow<'_, Value> {
+    let mut schema = Cow::Borrowed(&version["schema"]["openAPIV3Schema"]);
+    let paths = items(version.get("selectableFields")).map(|field| text(field, "/jsonPath"));
+    let fields: Vec<Value> = paths.map(|path| json!({"fieldPath": path.trim_start_matches('.')})).collect();
+    if !fields.is_empty() && schema.is_object() {
+        schema.to_mut()["x-kubernetes-selectable-fields"] = fields.into();
+    }
+    schema
+}
+
 /// Returns the warning for a deprecated version. The default warning recommends the highest-priority served
 /// version.
 fn deprecation(own: &GroupVersionKind, version: &Value, definition: &Value) -> Option<String> {
@@ -171,8 +182,6 @@ fn subresources(own: &GroupVersionKind, version: &Value, can_scale: bool) -> Vec
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -192,6 +201,13 @@ mod tests {
         assert_eq!(message(1).as_deref(), Some(expect));
         assert_eq!(message(3), None);
         assert_eq!(message(4).as_deref(), Some("Sunk."));
+    }
+
+    #[test]
+    fn selectable_fields_are_published_with_the_schema() {
+        let version =
+            json!({"schema": {"openAPIV3Schema": {}}, "selectableFields": [{"jsonPath": ".spec.a"}]});
+        assert_eq!(published(&version)["x-kubernetes-selectable-fields"], json!([{"fieldPath": "spec.a"}]));
     }
 
     #[test]
