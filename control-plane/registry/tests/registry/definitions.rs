@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use registry::{WatchOptions, WriteOptions};
+use registry::{PatchBody, WatchOptions, WriteOptions};
 use serde_json::{Value, json};
 
 use crate::{
@@ -88,4 +88,15 @@ async fn a_definition_is_terminating_from_the_moment_of_its_deletion() {
     let mut watch = world.registry.watch(&target.scope, &since).await.unwrap();
     let deleted = watch.next().await.unwrap().unwrap().object.unwrap().json.bytes();
     assert!(String::from_utf8_lossy(&deleted).contains("InstanceDeletionPending"));
+}
+
+#[tokio::test]
+async fn a_custom_resource_refuses_strategic_merge_patches() {
+    let world = world().await;
+    world.define().await;
+    world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
+    for subresource in ["", "status", "scale"] {
+        let (target, patch) = (boats("v1", "a").subresource(subresource), PatchBody::Strategic(json!({})));
+        assert_eq!(world.patch(&target, patch).await.unwrap_err().code, 415);
+    }
 }
