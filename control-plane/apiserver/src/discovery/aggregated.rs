@@ -29,7 +29,10 @@ pub fn or(aggregator: &Aggregator, context: &Context, plain: fn(&Context) -> Res
                 _ => {}
             }
         } else if range.parameters.is_empty()
-            && matches!(range.media.as_str(), "application/json" | "application/*" | "*/*")
+            && matches!(
+                range.media.as_str(),
+                "application/json" | "application/yaml" | "application/*" | "*/*"
+            )
         {
             return Ok(plain(context));
         }

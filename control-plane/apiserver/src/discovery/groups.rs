@@ -11,6 +11,10 @@ use crate::{
     aggregation,
     context::Context,
     reply::{self, Response},
+    rest::{
+        self,
+        negotiate::{Encoding, Offer, negotiate},
+    },
 };
 
 #[derive(Serialize)]
@@ -132,14 +136,14 @@ fn api_group<'a>(group: &'a str, versions: &'a [String]) -> ApiGroup<'a> {
 pub fn core_versions(context: &Context) -> Response {
     let host = context.headers.get(http::header::HOST).and_then(|h| h.to_str().ok()).unwrap_or_default();
     let address = ServerAddress { client_cidr: "0.0.0.0/0", server_address: host };
-    reply::json(200, &ApiVersions { kind: "APIVersions", versions: ["v1"], server_addresses: [address] })
+    respond(context, &ApiVersions { kind: "APIVersions", versions: ["v1"], server_addresses: [address] })
 }
 
 /// Serves `/apis`.
 pub fn group_list(context: &Context) -> Response {
     let all = all_groups(&context.registry);
     let groups = all.iter().map(|(group, versions)| api_group(group, versions)).collect();
-    reply::json(200, &ApiGroupList { kind: "APIGroupList", api_version: "v1", groups })
+    respond(context, &ApiGroupList { kind: "APIGroupList", api_version: "v1", groups })
 }
 
 /// Serves `/apis/<group>`.
@@ -147,7 +151,7 @@ pub fn group(context: &Context, wanted: &str) -> Result<Response, Status> {
     let all = all_groups(&context.registry);
     let (group, versions) =
         all.iter().find(|(group, _)| group == wanted).ok_or_else(Status::no_such_resource)?;
-    Ok(reply::json(200, &ApiGroup { kind: "APIGroup", api_version: "v1", ..api_group(group, versions) }))
+    Ok(respond(context, &ApiGroup { kind: "APIGroup", api_version: "v1", ..api_group(group, versions) }))
 }
 
 /// Serves `/api/v1` and `/apis/<group>/<version>`.
@@ -161,10 +165,22 @@ pub fn resources(context: &Context, group: &str, version: &str) -> Result<Respon
         resources.sort_by(|a, b| a.name.cmp(&b.name));
     }
     let group_version = first.api_version();
-    Ok(reply::json(
-        200,
+    Ok(respond(
+        context,
         &ApiResourceList { kind: "APIResourceList", api_version: "v1", group_version, resources },
     ))
+}
+
+/// Encodes a document as YAML if the client prefers that, and otherwise as JSON.
+fn respond(context: &Context, document: &impl Serialize) -> Response {
+    let wanted = negotiate(&context.headers, Offer::default());
+    if wanted.is_ok_and(|wanted| wanted.encoding == Encoding::Yaml)
+        && let Ok(json) = serde_json::to_vec(document)
+        && let Ok(response) = rest::encoded(200, Encoding::Yaml, &json)
+    {
+        return response;
+    }
+    reply::json(200, document)
 }
 
 fn entries(row: &Resource) -> Vec<ApiResource<'_>> {

@@ -12,7 +12,7 @@ mod protobuf_items;
 mod watch;
 mod write;
 
-pub use object::refusal;
+pub use object::{refusal, write as encoded};
 
 use std::sync::Arc;
 

@@ -89,7 +89,7 @@ pub(super) fn respond(
 }
 
 /// Builds a response from JSON bytes in the given encoding.
-pub(super) fn write(code: u16, encoding: Encoding, json: &[u8]) -> Reply {
+pub fn write(code: u16, encoding: Encoding, json: &[u8]) -> Reply {
     Ok(match encoding {
         Encoding::Json => reply::bytes(code, reply::JSON, [json, b"\n"].concat()),
         Encoding::Yaml => {

@@ -291,3 +291,13 @@ async fn a_token_is_valid_until_its_service_account_is_deleted() {
     admin.delete(&format!("{ACCOUNTS}/bot")).await;
     wait_for("the token to be refused", async || bot.get("/version").await.code == 401).await;
 }
+
+#[tokio::test]
+async fn discovery_is_available_as_yaml() {
+    let cluster = Cluster::start().await;
+    let mut client = cluster.admin().await.with("accept", "application/yaml");
+    for path in ["/api", "/apis", "/apis/apps", "/apis/apps/v1"] {
+        let response = client.get(path).await;
+        assert!(String::from_utf8_lossy(&response.body).contains("kind: API"), "{path}");
+    }
+}
