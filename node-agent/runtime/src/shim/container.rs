@@ -17,7 +17,7 @@ use nix::errno::Errno;
 use nix::libc;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::init_process::{InitExecutor, Plan};
+use super::init_process::{InitExecutor, NOT_STARTED, Plan};
 use super::io::Stream;
 use super::log::{Log, Source};
 use super::protocol::{Create, Frame, Kind, Phase, State, UNKNOWN_EXIT_CODE};
@@ -406,9 +406,9 @@ impl Shim {
             // If the command never ran, its start time is its finish time.
             state.started_ns = if state.started_ns == 0 { finished_ns } else { state.started_ns };
             state.finished_ns = finished_ns;
-            state.exit_code = exit_code;
+            state.exit_code = if state.start_error.is_some() { NOT_STARTED } else { exit_code };
             state.oom_killed = oom_killed;
-            state.start_error = start_error;
+            state.start_error = state.start_error.take().or(start_error);
         });
         container.started.notify_one();
         container.exited.notify_waiters();
@@ -424,8 +424,14 @@ impl Shim {
         let mut library_container =
             Library::load(self.config.library_root.join(id)).map_err(libcontainer_error)?;
         let _starting = self.begin_start();
-        library_container.start().map_err(libcontainer_error)?;
-        container.is_becoming_program.set(!container.has_successor);
+        if let Err(error) = library_container.start() {
+            // The command is already running if a `poststart` hook has failed.
+            container.state.borrow_mut().start_error = Some(chain(&error));
+            self.kill(id, nix::sys::signal::Signal::SIGKILL as i32)?;
+            container.wait().await;
+        } else {
+            container.is_becoming_program.set(!container.has_successor);
+        }
         // The start signal has been sent. Remove the socket, because any process with access to the file
         // could connect.
         files::remove_all(&self.config.library_root.join(id).join("notify.sock"))?;

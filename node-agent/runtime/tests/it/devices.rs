@@ -42,6 +42,13 @@ fn a_container_gets_the_cdi_device_that_it_names() {
 
         let refused = node.try_create(pod, requesting("other", "example.com/log=1")).await.unwrap_err();
         assert!(refused.message().contains("unresolvable CDI device \"example.com/log=1\""), "{refused}");
+
+        let hooks = json!([
+            {"hookName": "poststart", "path": "/bin/sh", "args": ["sh", "-c", "exit 1"]},
+        ]);
+        let spec = json!({"kind": "a.com/b", "devices": [{"name": "c", "containerEdits": {"hooks": hooks}}]});
+        std::fs::write(node.path("cdi/failing.json"), spec.to_string()).unwrap();
+        node.fail_to_start(pod, requesting("failing", "a.com/b=c")).await;
     });
 }
 
