@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use libcontainer::config::YoukiConfig;
 use libcontainer::container::Container as Library;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::error::LibcontainerError;
@@ -401,6 +402,7 @@ impl Shim {
         }
         container.stdin.borrow_mut().take();
         container.clients.borrow_mut().clear();
+        run_poststop_hooks(&self.config.library_root.join(&container.params.id));
         container.change(&self, |state| {
             state.phase = Phase::Exited;
             // If the command never ran, its start time is its finish time.
@@ -458,18 +460,34 @@ impl Shim {
         tokio::time::timeout(KILL_TIMEOUT, container.wait())
             .await
             .map_err(|_| Error::Timeout(format!("container {id} did not exit after SIGKILL")))?;
-        let state = self.config.library_root.join(id);
-        if state.exists() {
-            let mut library_container = Library::load(state.clone()).map_err(libcontainer_error)?;
-            if let Err(error) = library_container.delete(true) {
-                tracing::warn!(id, error = chain(&error), "libcontainer could not delete the container");
-                files::remove_all(&state)?;
-            }
-        }
+        release(&self.config.library_root.join(id))?;
         remove_cgroup(self, &container.params.cgroup).await?;
         mounts::unmount_below(&container.params.bundle)?;
         self.containers.borrow_mut().remove(id);
         Ok(())
+    }
+}
+
+/// Runs an exited container's `poststop` hooks, and removes its libcontainer `state` directory. Idempotent.
+fn release(state: &Path) -> Result<()> {
+    if state.exists() {
+        let mut library_container = Library::load(state.to_owned()).map_err(libcontainer_error)?;
+        if let Err(error) = library_container.delete(true) {
+            tracing::warn!(?state, error = chain(&error), "libcontainer could not delete the container");
+            files::remove_all(state)?;
+        }
+    }
+    Ok(())
+}
+
+/// Releases an exited container at once if it has `poststop` hooks. They must reset a device before the
+/// container's replacement uses it.
+fn run_poststop_hooks(state: &Path) {
+    let hooks = YoukiConfig::load(state).ok().and_then(|config| config.hooks);
+    if hooks.is_some_and(|hooks| hooks.poststop().is_some())
+        && let Err(error) = release(state)
+    {
+        tracing::warn!(?state, error = error.chain(), "cannot run the poststop hooks");
     }
 }
 

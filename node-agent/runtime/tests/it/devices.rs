@@ -43,12 +43,15 @@ fn a_container_gets_the_cdi_device_that_it_names() {
         let refused = node.try_create(pod, requesting("other", "example.com/log=1")).await.unwrap_err();
         assert!(refused.message().contains("unresolvable CDI device \"example.com/log=1\""), "{refused}");
 
+        let note = format!(": > {}", node.path("stopped").display());
         let hooks = json!([
+            {"hookName": "poststop", "path": "/bin/sh", "args": ["sh", "-c", note]},
             {"hookName": "poststart", "path": "/bin/sh", "args": ["sh", "-c", "exit 1"]},
         ]);
         let spec = json!({"kind": "a.com/b", "devices": [{"name": "c", "containerEdits": {"hooks": hooks}}]});
         std::fs::write(node.path("cdi/failing.json"), spec.to_string()).unwrap();
         node.fail_to_start(pod, requesting("failing", "a.com/b=c")).await;
+        assert!(node.path("stopped").exists(), "poststop hooks run before the container is removed");
     });
 }
 
