@@ -11,7 +11,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use proto::cri::{LinuxContainerSecurityContext as Security, SeLinuxOption};
+use proto::cri::{
+    ContainerConfig, LinuxContainerSecurityContext as Security, PodSandboxConfig, SeLinuxOption,
+};
 
 use crate::error::{Error, Result};
 
@@ -141,6 +143,16 @@ fn setting<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     pairs.find(|(key, _)| key.trim() == name).map(|(_, value)| value.trim().trim_matches('"'))
 }
 
+/// Returns the MCS level that a pod requests, which must not become another pod's default.
+pub fn level_of_pod(config: &PodSandboxConfig) -> Option<String> {
+    Some(config.linux.as_ref()?.security_context.as_ref()?.selinux_options.as_ref()?.level.clone())
+}
+
+/// Like [`level_of_pod`], for a container.
+pub fn level_of_container(config: &ContainerConfig) -> Option<String> {
+    Some(config.linux.as_ref()?.security_context.as_ref()?.selinux_options.as_ref()?.level.clone())
+}
+
 /// Returns an SELinux MCS level with two categories that is not in `taken`. The search starts at a random
 /// position, so that concurrently created pods get different levels.
 pub fn free_level(random: u32, taken: &BTreeSet<String>) -> String {
@@ -211,5 +223,18 @@ mod tests {
             taken.insert(level);
         }
         assert_eq!(free_level(u32::MAX, &taken), "s0:c0,c4");
+    }
+
+    #[test]
+    fn requested_levels_are_not_free() {
+        let options = |level: &str| Some(SeLinuxOption { level: level.into(), ..SeLinuxOption::default() });
+        let (mut pod, mut container) = (PodSandboxConfig::default(), ContainerConfig::default());
+        let of_pod = pod.linux.get_or_insert_default().security_context.get_or_insert_default();
+        of_pod.selinux_options = options("s0:c0,c1");
+        let of_container = container.linux.get_or_insert_default().security_context.get_or_insert_default();
+        of_container.selinux_options = options("s0:c0,c2");
+        let taken: BTreeSet<String> =
+            level_of_pod(&pod).into_iter().chain(level_of_container(&container)).collect();
+        assert_eq!(free_level(0, &taken), "s0:c0,c3");
     }
 }

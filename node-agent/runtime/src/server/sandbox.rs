@@ -1,6 +1,6 @@
 //! Pod sandboxes: namespaces, network and shim.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -294,7 +294,12 @@ impl Runtime {
 
     fn free_selinux_level(&self) -> String {
         let sandboxes: Vec<_> = self.sandboxes.lock().values().cloned().collect();
-        let taken = sandboxes.iter().map(|sandbox| sandbox.record.lock().selinux_level.clone()).collect();
+        let assigned = sandboxes.iter().map(|sandbox| sandbox.record.lock().selinux_level.clone());
+        let mut taken: BTreeSet<String> = assigned.collect();
+        taken.extend(sandboxes.iter().filter_map(|sandbox| selinux::level_of_pod(&sandbox.config)));
+        taken.extend(
+            self.containers.lock().values().filter_map(|one| selinux::level_of_container(&one.config)),
+        );
         selinux::free_level(uuid::Uuid::new_v4().as_fields().0, &taken)
     }
 
