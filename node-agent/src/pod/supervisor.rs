@@ -303,10 +303,15 @@ impl Supervisor {
         });
         self.shared.reporter.set_mirrors(uids.collect());
         self.is_mirror_due = self.mirroring.as_ref().is_some_and(|task| !task.is_finished());
-        if !self.synced || self.is_mirror_due {
+        if !self.synced || !self.manifests_known || self.is_mirror_due {
             return;
         }
-        let plan = mirror::plan(&statics, &pods);
+        let mut plan = mirror::plan(&statics, &pods);
+        // A mirror pod stays while its static pod terminates, so that its resources still count as used.
+        let is_terminating = |uid: &str| {
+            !statics.contains_key(uid) && self.names.contains_key(uid) && self.workers.contains_key(uid)
+        };
+        plan.delete.retain(|pod| !mirror::hash(pod).is_some_and(is_terminating));
         if plan != mirror::Plan::default() {
             let (client, node) = (self.shared.client.clone(), self.shared.options.node_name.clone());
             self.mirroring = Some(self.tasks.spawn(mirror::apply(client, node, plan).map(|()| Exit::Ended)));
@@ -356,6 +361,9 @@ impl Supervisor {
             }
         }
         self.revisit(&uid, shutdown);
+        if self.names.contains_key(&uid) {
+            self.mirror();
+        }
         self.spawn_static_workers(shutdown);
     }
 

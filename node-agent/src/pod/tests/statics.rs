@@ -57,6 +57,38 @@ async fn a_manifest_runs_and_shows_in_the_api() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_mirror_pod_stays_until_its_static_pod_has_stopped() {
+    let mut node = Node::start().await;
+    let own = json!({"metadata": {"name": "n1"}});
+    node.client.create::<ApiNode>(&serde_json::from_value(own).unwrap()).await.unwrap();
+    let (dir, aside) = (node.dir.path().join("manifests"), node.dir.path().join("aside"));
+    let text =
+        manifest("web:1").replace("name: web", "name: web, lifecycle: {preStop: {sleep: {seconds: 25}}}");
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("p.yaml"), text).unwrap();
+    let first = node.mirror("a ready mirror", is_ready).await.metadata.uid;
+    let client = node.client.clone();
+    let mirror_after = async |delay: Duration| {
+        tokio::time::sleep(delay).await;
+        client.namespaced::<Pod>("default").get_opt("p-n1").await.unwrap().and_then(|pod| pod.metadata.uid)
+    };
+
+    // A symlink to itself makes the directory unreadable, even for root.
+    node.stop_agent().await;
+    fs::rename(&dir, &aside).unwrap();
+    std::os::unix::fs::symlink(&dir, &dir).unwrap();
+    node.start_agent();
+    assert_eq!(mirror_after(Duration::from_secs(30)).await, first);
+    fs::remove_file(&dir).unwrap();
+    fs::rename(&aside, &dir).unwrap();
+    assert_eq!(mirror_after(Duration::from_secs(60)).await, first);
+
+    fs::remove_file(dir.join("p.yaml")).unwrap();
+    assert_eq!(mirror_after(limits::MANIFESTS_CHECK + Duration::from_secs(2)).await, first);
+    assert_eq!(mirror_after(Duration::from_secs(120)).await, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_evicted_pod_fails_and_releases_its_resources() {
     let node = Node::start().await;
     node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
