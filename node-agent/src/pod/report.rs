@@ -174,6 +174,12 @@ impl Handle {
         *known = mirrors;
     }
 
+    /// Returns a pod's latest status, which may not have reached the API.
+    pub(crate) fn latest(&self, uid: &str) -> Option<PodStatus> {
+        let status = Arc::clone(&self.shared.pods.lock().get(uid)?.desired);
+        api::json::trusted::from_str(&status).ok()
+    }
+
     /// Forgets a pod.
     pub fn forget(&self, uid: &str) {
         self.shared.pods.lock().remove(uid);

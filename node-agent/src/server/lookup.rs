@@ -9,7 +9,10 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::{
     cri, limits,
     manifest::{self, mirror},
-    pod::observed::{Observed, State},
+    pod::{
+        observed::{Observed, State},
+        report,
+    },
     shared::Shared,
     spec,
 };
@@ -80,13 +83,14 @@ fn resolve(listed: Arc<Pod>, statics: &manifest::Pods, uid: &str) -> Option<Arc<
 
 /// Lists the pods that the node runs. Static pods replace their mirrors, so that their UIDs are those in logs
 /// and statistics.
-pub fn all(listed: Vec<Arc<Pod>>, statics: &manifest::Pods) -> Vec<Arc<Pod>> {
+pub fn all(listed: Vec<Arc<Pod>>, statics: &manifest::Pods, reporter: &report::Handle) -> Vec<Arc<Pod>> {
     let (mirrors, mut pods): (Vec<_>, Vec<_>) =
         listed.into_iter().partition(|pod| mirror::hash(pod).is_some());
     for of in statics.values() {
         let is_its =
             |pod: &&Arc<Pod>| mirror::static_pod(statics, pod).is_some_and(|its| Arc::ptr_eq(its, of));
-        let status = mirrors.iter().find(is_its).and_then(|pod| pod.status.clone());
+        let mirrored = mirrors.iter().find(is_its);
+        let status = reporter.latest(spec::uid(of)).or_else(|| mirrored.and_then(|pod| pod.status.clone()));
         pods.push(Arc::new(Pod { status, ..Pod::clone(of) }));
     }
     pods
@@ -192,6 +196,11 @@ mod tests {
     #[test]
     fn static_pods_are_listed_without_a_mirror() {
         let statics = manifest::Pods::from([("hash".to_owned(), Arc::default())]);
-        assert_eq!(all(vec![Arc::default()], &statics).len(), 2);
+        let status = serde_json::from_value(serde_json::json!({"phase": "Running"})).unwrap();
+        let reporter = report::Handle::default();
+        reporter.report(&statics["hash"], &status);
+        let listed = all(vec![Arc::default()], &statics, &reporter);
+        assert_eq!(listed.len(), 2);
+        assert_eq!(listed[1].status, Some(status));
     }
 }

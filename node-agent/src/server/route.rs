@@ -178,7 +178,7 @@ impl Routes {
     }
 
     fn list_pods(&self) -> Response<Body> {
-        let pods = lookup::all(self.pods.list(), &self.shared.statics.read());
+        let pods = lookup::all(self.pods.list(), &self.shared.statics.read(), &self.shared.reporter);
         let items: Vec<&Pod> = pods.iter().map(AsRef::as_ref).collect();
         json_response(&json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
     }
