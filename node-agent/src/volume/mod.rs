@@ -13,6 +13,7 @@ pub mod host;
 mod kubelet_layout;
 pub mod local;
 pub mod mounts;
+mod open_devices;
 pub mod payload;
 pub mod persistent;
 pub mod token;
@@ -337,6 +338,9 @@ fn set_up_one(
             // A change of ownership could lock out the pod that already uses the volume.
             let ownership = ownership.filter(|_| kubelet_layout::group_in_use(kernel, at).is_none());
             persistent::set_up(kernel, at, source, ownership)?;
+            if matches!(source, Source::Device(_)) {
+                open_devices::hold(at);
+            }
             kubelet_layout::mount(kernel, at);
             Ok(())
         }
@@ -407,6 +411,7 @@ async fn unmount_sub_paths_and_memory(kernel: Arc<dyn Kernel>, pod_dir: PathBuf)
 /// Unmounts all of a pod's mounts and removes its volumes. Never touches host paths. Idempotent.
 pub async fn tear_down(kernel: Arc<dyn Kernel>, pod_dir: PathBuf) -> Result<(), Error> {
     let all = move || {
+        open_devices::release(&pod_dir);
         let volumes = pod_dir.join("volumes");
         let io = |e| Error::File(volumes.to_owned(), e);
         for point in outermost(kernel.mounts_below(&pod_dir).map_err(io)?) {

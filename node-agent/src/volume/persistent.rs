@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{ClaimError, Error, Failure, Work, create_dir, csi, host, kubelet_layout, local};
+use super::{ClaimError, Error, Failure, Work, create_dir, csi, host, kubelet_layout, local, open_devices};
 use crate::{limits, shared::Shared, spec, sys::Kernel};
 
 /// The plugin name in the directory path of a pod's claims.
@@ -139,6 +139,8 @@ pub async fn resolve_claims(
     let places: Vec<(String, PathBuf)> =
         claims.iter().map(|volume| (volume.name.clone(), super::path(pod_dir, volume))).collect();
     let (kernel, ours) = (Arc::clone(&shared.kernel), shared.options.volumes_dir());
+    let devices: BTreeSet<String> =
+        claims.iter().map(|volume| volume.name.clone()).filter(|name| uses(pod, name).1).collect();
     let plain = shared.csi.targets_without_mounts();
     // Use a blocking thread, because even checking a mount point hangs if its file server is unreachable.
     let find_settled = move || {
@@ -148,7 +150,12 @@ pub async fn resolve_claims(
             fs::read_link(at).is_ok_and(|to| plain.contains(&to) || is_refresh && is_foreign(&to))
                 || !unlink_if_stale(&*kernel, at, &ours) && is_settled(&*kernel, at)
         });
-        let settled = settled.inspect(|(_, at)| kubelet_layout::mount(&*kernel, at));
+        let settled = settled.inspect(|(name, at)| {
+            if devices.contains(name) {
+                open_devices::hold(at);
+            }
+            kubelet_layout::mount(&*kernel, at);
+        });
         settled.map(|(name, _)| name).collect::<BTreeSet<_>>()
     };
     let settled = tokio::task::spawn_blocking(find_settled).await.unwrap_or_default();
