@@ -40,11 +40,15 @@ const COUNTERS: [Metric<Group>; 13] = [
     ("pressure_io_stalled_seconds_total", "Time that all tasks waited for I/O.", |g| stalled_s(g, 2, 1)),
 ];
 
-const GAUGES: [Metric<Group>; 14] = [
+const GAUGES: [Metric<Group>; 18] = [
     ("memory_working_set_bytes", "Current working set.", |g| g.working_set_bytes),
     ("memory_usage_bytes", "Memory usage including the page cache.", |g| g.memory_bytes),
     ("memory_rss", "Anonymous memory, in bytes.", |g| g.rss_bytes),
     ("memory_cache", "Page cache, in bytes.", |g| g.cache_bytes),
+    ("memory_mapped_file", "Mapped page cache, in bytes.", |g| g.mapped_file_bytes),
+    ("memory_total_active_file_bytes", "Active page cache.", |g| g.active_file_bytes),
+    ("memory_total_inactive_file_bytes", "Inactive page cache.", |g| g.inactive_file_bytes),
+    ("memory_kernel_usage", "Kernel memory, in bytes.", |g| g.kernel_bytes),
     ("memory_swap", "Swap in use, in bytes.", |g| g.swap_bytes),
     ("memory_max_usage_bytes", "Peak memory usage.", |g| g.memory_peak_bytes),
     ("processes", "Number of processes.", |g| g.processes),

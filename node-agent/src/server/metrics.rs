@@ -88,6 +88,9 @@ fn pod_counts(page: &mut Page, pods: &[Arc<Pod>], statics: usize) {
     }
     page.family("kubelet_mirror_pods", Kind::Gauge, "Number of mirror pods.")
         .value(&[], count(mirrors.len()));
+    let ephemeral = regular.iter().flat_map(|pod| spec::of(pod).ephemeral_containers.iter().flatten());
+    page.family("kubelet_managed_ephemeral_containers", Kind::Gauge, "Number of ephemeral containers.")
+        .value(&[], count(ephemeral.count()));
     let mut family = page.family("kubelet_working_pods", Kind::Gauge, "Number of pods by lifecycle state.");
     for (lifecycle, is_static, total) in [
         ("sync", "", regular.len() - ended - ending),
@@ -253,6 +256,8 @@ mod tests {
     fn static_pods_are_counted_separately() {
         let mut page = Page::new(Format::Plain);
         pod_counts(&mut page, &[Arc::default()], 2);
-        assert!(page.end().contains("kubelet_active_pods{static=\"true\"} 2\n"));
+        let text = page.end();
+        assert!(text.contains("kubelet_active_pods{static=\"true\"} 2\n"));
+        assert!(text.contains("kubelet_managed_ephemeral_containers 0\n"));
     }
 }

@@ -47,6 +47,14 @@ pub struct Group {
     pub throttling: Option<[f64; 3]>,
     /// Page cache, in bytes.
     pub cache_bytes: Option<f64>,
+    /// Page cache that processes have mapped, in bytes.
+    pub mapped_file_bytes: Option<f64>,
+    /// Page cache on the active list, in bytes.
+    pub active_file_bytes: Option<f64>,
+    /// Page cache on the inactive list, in bytes.
+    pub inactive_file_bytes: Option<f64>,
+    /// Kernel memory, in bytes.
+    pub kernel_bytes: Option<f64>,
     /// Swap, in bytes.
     pub swap_bytes: Option<f64>,
     /// The memory limit in bytes, or 0 without one.
@@ -155,6 +163,11 @@ impl Group {
                 [periods, value_for_key(&cpu, "nr_throttled").unwrap_or(0.0), waited.unwrap_or(0.0)]
             }),
             cache_bytes: stat("total_cache", "file"),
+            mapped_file_bytes: stat("total_mapped_file", "file_mapped"),
+            active_file_bytes: stat("total_active_file", "active_file"),
+            inactive_file_bytes: stat("total_inactive_file", "inactive_file"),
+            kernel_bytes: value_for_key(&memory, "kernel")
+                .or_else(|| number(&file("memory", "memory.kmem.usage_in_bytes"))),
             // Kernels without swap accounting report no swap usage at all. Use 0 in that case, provided that
             // the memory statistics were readable.
             swap_bytes: swap.or(value_for_key(&memory, "total_swap")).or((!memory.is_empty()).then_some(0.0)),
@@ -292,7 +305,12 @@ pub(crate) mod tests {
             ("cpu/pod/unlimited/cpu.cfs_quota_us", "-1\n"),
             ("memory/pod/unlimited/memory.limit_in_bytes", "9223372036854771712\n"),
             ("cpu/pod/c1/cpu.stat", "nr_periods 10\nnr_throttled 4\nthrottled_time 500000000\n"),
-            ("memory/pod/c1/memory.stat", "cache 1\ntotal_cache 30\ntotal_swap 7\ntotal_inactive_file 20\n"),
+            ("memory/pod/c1/memory.kmem.usage_in_bytes", "8\n"),
+            (
+                "memory/pod/c1/memory.stat",
+                "cache 1\ntotal_cache 30\ntotal_swap 7\ntotal_inactive_file 20\n\
+                 total_active_file 10\ntotal_mapped_file 1\n",
+            ),
             ("memory/pod/c1/cgroup.procs", "42\n43\n"),
             ("blkio/pod/c1/blkio.throttle.io_serviced", "8:0 Read 1\n8:0 Write 2\n8:0 Total 3\nTotal 3\n"),
             ("blkio/pod/c1/blkio.throttle.io_service_bytes", "8:0 Read 512\n8:0 Write 1024\n"),
@@ -307,7 +325,10 @@ pub(crate) mod tests {
             ),
             ("pod/crio-c1/cpu.weight", "1\n"),
             ("pod/crio-c1/memory.current", "90\n"),
-            ("pod/crio-c1/memory.stat", "file_mapped 1\nfile 30\ninactive_file 20\n"),
+            (
+                "pod/crio-c1/memory.stat",
+                "file_mapped 1\nfile 30\ninactive_file 20\nactive_file 10\nkernel 8\n",
+            ),
             ("pod/crio-c1/memory.swap.current", "7\n"),
             ("pod/crio-c1/cgroup.procs", "42\n"),
             ("pod/crio-c1/nested/cgroup.procs", "43\n"),
@@ -323,6 +344,10 @@ pub(crate) mod tests {
         let expect = Group {
             throttling: Some([10.0, 4.0, 0.5]),
             cache_bytes: Some(30.0),
+            mapped_file_bytes: Some(1.0),
+            active_file_bytes: Some(10.0),
+            inactive_file_bytes: Some(20.0),
+            kernel_bytes: Some(8.0),
             swap_bytes: Some(7.0),
             memory_limit_bytes: Some(4096.0),
             memory_peak_bytes: Some(99.0),
