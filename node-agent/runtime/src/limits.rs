@@ -221,8 +221,8 @@ pub const REGISTRY_REDIRECTS_MAX: usize = 10;
 /// Maximum nesting depth of image indexes.
 pub const INDEX_DEPTH_MAX: usize = 4;
 
-/// The window of the CPU rates in CRI statistics, as in containerd.
-pub const CPU_SAMPLE_PERIOD: Duration = Duration::from_secs(1);
+/// Minimum time between the samples of a CPU rate in CRI statistics. Matches containerd's sampling interval.
+pub const CPU_WINDOW_MIN: Duration = Duration::from_secs(1);
 
 /// Poll interval for the image directories. An archive is imported once it is unchanged for one interval.
 pub const IMAGE_DIRECTORY_POLL: Duration = Duration::from_secs(1);

@@ -146,7 +146,6 @@ impl Server {
         let imports = imports::serve(&runtime, importer, &admin_listener, shutdown.clone());
         let listener =
             tokio::net::UnixListener::from_std(listener).map_err(Error::system("serving the CRI socket"))?;
-        runtime.tasks.spawn_until_stopped("sample CPU time", runtime.clone().sample_cpu());
         let streaming = streaming::serve(runtime.clone(), shutdown.child_token());
         let service = runtime_service::Service { runtime: runtime.clone() };
         let served = tonic::transport::Server::builder()

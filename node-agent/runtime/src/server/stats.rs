@@ -15,7 +15,7 @@ use super::sandbox::Sandbox;
 use super::status::listed;
 use super::{Runtime, blocking, now_ns};
 use crate::error::Result;
-use crate::limits::{CPU_SAMPLE_PERIOD, WALK_AGE_MAX, WALK_ALWAYS_INODES_MAX, WALK_DISK_PERCENT};
+use crate::limits::{CPU_WINDOW_MIN, WALK_AGE_MAX, WALK_ALWAYS_INODES_MAX, WALK_DISK_PERCENT};
 use crate::sys::cgroup::Usage;
 use crate::sys::files;
 
@@ -58,7 +58,7 @@ impl Container {
     }
 }
 
-/// Measures a CPU rate between samples.
+/// Measures a CPU rate between requests. There is no background sampling, which would cost an idle node CPU time.
 #[derive(Debug, Default)]
 pub struct CpuRate {
     last: parking_lot::Mutex<Option<Sample>>,
@@ -73,43 +73,25 @@ struct Sample {
 }
 
 impl CpuRate {
-    /// Records a sample, and returns the average usage since the previous one, in nanocores.
-    fn sample(&self, at_ns: i64, cpu_ns: u64) -> Option<u64> {
-        let mut last = self.last.lock();
-        let nanocores = last.and_then(|last| {
-            let elapsed = u64::try_from(at_ns - last.at_ns).ok().filter(|elapsed| *elapsed > 0)?;
+    /// Returns the average usage since the previous sample, or since `created_ns` if there is none, in nanocores.
+    /// A recent rate is reused, so that one client's request does not shrink another's window.
+    fn measure(&self, created_ns: i64, at_ns: i64, cpu_ns: u64) -> Option<u64> {
+        let mut slot = self.last.lock();
+        let last = slot.unwrap_or(Sample { at_ns: created_ns, cpu_ns: 0, nanocores: None });
+        if last.nanocores.is_some() && u128::from(at_ns.abs_diff(last.at_ns)) < CPU_WINDOW_MIN.as_nanos() {
+            return last.nanocores;
+        }
+        let elapsed = u64::try_from(at_ns - last.at_ns).ok().filter(|elapsed| *elapsed > 0);
+        let nanocores = elapsed.map(|elapsed| {
             let used = u128::from(cpu_ns.saturating_sub(last.cpu_ns)) * 1_000_000_000 / u128::from(elapsed);
-            Some(u64::try_from(used).unwrap_or(u64::MAX))
+            u64::try_from(used).unwrap_or(u64::MAX)
         });
-        *last = Some(Sample { at_ns, cpu_ns, nanocores });
+        *slot = Some(Sample { at_ns, cpu_ns, nanocores });
         nanocores
-    }
-
-    /// Returns the most recent rate. Until there is one, the caller's reading counts as a sample.
-    fn latest(&self, at_ns: i64, cpu_ns: u64) -> Option<u64> {
-        let known = self.last.lock().and_then(|last| last.nanocores);
-        known.or_else(|| self.sample(at_ns, cpu_ns))
     }
 }
 
 impl Runtime {
-    /// Samples the CPU time of pods and running containers forever, so that a rate does not depend on when
-    /// clients ask for it.
-    pub async fn sample_cpu(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(CPU_SAMPLE_PERIOD).await;
-            let sandboxes: Vec<_> = self.sandboxes.lock().values().cloned().collect();
-            for sandbox in sandboxes {
-                let group = sandbox.record.lock().cgroup.clone();
-                sandbox.cpu_rate.sample(now_ns(), self.cgroups.cpu_ns(&group));
-            }
-            let containers: Vec<_> = self.containers.lock().values().cloned().collect();
-            for container in containers.iter().filter(|container| container.check_running().is_ok()) {
-                container.cpu_rate.sample(now_ns(), self.cgroups.cpu_ns(&container.record.cgroup));
-            }
-        }
-    }
-
     /// Returns the resource usage of a container. Only a running one has CPU and memory usage.
     pub async fn container_stats(&self, container: &Arc<Container>) -> Result<ContainerStats> {
         let upper = container.directory.join("upper");
@@ -130,7 +112,7 @@ impl Runtime {
                 labels: listed(&container.config.labels),
                 annotations: listed(&container.config.annotations),
             }),
-            cpu: usage.map(|usage| cpu(now, &usage, &container.cpu_rate)),
+            cpu: usage.map(|usage| cpu(now, &usage, &container.cpu_rate, container.record.created_ns)),
             memory: usage.map(|usage| memory(now, &usage)),
             writable_layer: Some(FilesystemUsage {
                 timestamp: now,
@@ -151,11 +133,12 @@ impl Runtime {
         }
         let now = now_ns();
         let usage = self.cgroups.usage(&sandbox.record.lock().cgroup);
+        let created_ns = sandbox.record.lock().created_ns;
         let shim = sandbox.description.lock().as_ref().map(|description| description.pid);
         let network =
             shim.filter(|_| sandbox.is_ready() && !sandbox.on_host_network()).map(|pid| network(now, pid));
         let linux = LinuxPodSandboxStats {
-            cpu: Some(cpu(now, &usage, &sandbox.cpu_rate)),
+            cpu: Some(cpu(now, &usage, &sandbox.cpu_rate, created_ns)),
             memory: Some(memory(now, &usage)),
             network,
             process: Some(ProcessUsage { timestamp: now, process_count: value(usage.pids) }),
@@ -175,8 +158,8 @@ impl Runtime {
     }
 }
 
-fn cpu(timestamp: i64, usage: &Usage, rate: &CpuRate) -> CpuUsage {
-    let usage_nano_cores = rate.latest(timestamp, usage.cpu_ns).and_then(value);
+fn cpu(timestamp: i64, usage: &Usage, rate: &CpuRate, created_ns: i64) -> CpuUsage {
+    let usage_nano_cores = rate.measure(created_ns, timestamp, usage.cpu_ns).and_then(value);
     CpuUsage {
         timestamp,
         usage_core_nano_seconds: value(usage.cpu_ns),
@@ -248,11 +231,12 @@ mod tests {
     }
 
     #[test]
-    fn a_request_does_not_change_the_window_of_a_known_cpu_rate() {
+    fn a_cpu_rate_is_reused_for_a_second() {
         let rate = CpuRate::default();
-        assert_eq!([rate.latest(0, 0), rate.latest(10, 10)], [None, Some(1_000_000_000)]);
-        rate.sample(20, 15);
-        assert_eq!([rate.latest(21, 15), rate.latest(22, 19)], [Some(500_000_000); 2]);
+        for (at_ms, cpu_ms, millicores) in [(3000, 1000, 500), (3001, 1001, 500), (4000, 1250, 250)] {
+            let measured = rate.measure(1_000_000_000, at_ms * 1_000_000, cpu_ms * 1_000_000);
+            assert_eq!(measured, Some(millicores * 1_000_000), "{at_ms}");
+        }
     }
 
     #[test]

@@ -301,15 +301,6 @@ impl Layout {
         }
     }
 
-    /// Reads only a cgroup's CPU time, in nanoseconds.
-    pub fn cpu_ns(&self, group: &str) -> u64 {
-        match self.directory("cpuacct", group) {
-            Some(directory) if self.is_unified() => cpu_ns_unified(&directory),
-            Some(directory) => read_number(&directory.join("cpuacct.usage")),
-            None => 0,
-        }
-    }
-
     fn usage_per_controller(&self, group: &str) -> Usage {
         let number = |controller: &str, file: &str| {
             self.directory(controller, group).map_or(0, |directory| read_number(&directory.join(file)))
@@ -321,7 +312,7 @@ impl Layout {
         let key = |name: &str| stat.get(name).copied().unwrap_or(0);
         let memory = number("memory", "memory.usage_in_bytes");
         Usage {
-            cpu_ns: self.cpu_ns(group),
+            cpu_ns: number("cpuacct", "cpuacct.usage"),
             memory_bytes: memory,
             working_set_bytes: memory.saturating_sub(key("total_inactive_file")),
             rss_bytes: key("total_rss"),
@@ -566,11 +557,12 @@ fn collect_processes(directory: &Path, pids: &mut Vec<u32>) {
 }
 
 fn usage_unified(directory: &Path) -> Usage {
+    let cpu = flat_keyed(&directory.join("cpu.stat"));
     let stat = flat_keyed(&directory.join("memory.stat"));
     let key = |name: &str| stat.get(name).copied().unwrap_or(0);
     let memory = read_number(&directory.join("memory.current"));
     Usage {
-        cpu_ns: cpu_ns_unified(directory),
+        cpu_ns: cpu.get("usage_usec").copied().unwrap_or(0).saturating_mul(1000),
         memory_bytes: memory,
         working_set_bytes: memory.saturating_sub(key("inactive_file")),
         rss_bytes: key("anon"),
@@ -582,10 +574,6 @@ fn usage_unified(directory: &Path) -> Usage {
         memory_pressure: pressure(&directory.join("memory.pressure")),
         io_pressure: pressure(&directory.join("io.pressure")),
     }
-}
-
-fn cpu_ns_unified(directory: &Path) -> u64 {
-    flat_keyed(&directory.join("cpu.stat")).get("usage_usec").copied().unwrap_or(0).saturating_mul(1000)
 }
 
 /// Reads a `*.pressure` file. Its totals are in microseconds, and those of CRI in nanoseconds.

@@ -84,8 +84,7 @@ fn the_container_lifecycle_works_through_cri() {
         let listed = node.runtime.list_container_stats(ListContainerStatsRequest::default()).await.unwrap();
         let exited = listed.into_inner().stats.remove(0);
         assert!(exited.cpu.is_none() && exited.memory.is_none() && exited.writable_layer.is_some());
-        // The first request for a pod has a rate once the runtime has taken a sample by itself.
-        tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+        // Even the first request for a pod has a rate.
         let request = PodSandboxStatsRequest { pod_sandbox_id: pod.into() };
         let stats = node.runtime.pod_sandbox_stats(request).await.unwrap().into_inner().stats.unwrap();
         assert!(stats.linux.unwrap().cpu.unwrap().usage_nano_cores.is_some());
