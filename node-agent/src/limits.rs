@@ -72,10 +72,10 @@ pub const STOP_OVERDUE_MIN: Duration = Duration::from_secs(10);
 pub const ADMISSION_RECHECK: Duration = Duration::from_secs(10);
 /// Minimum seconds between the stop signal and SIGKILL, as upstream.
 pub const SIGNAL_GRACE_S_MIN: i64 = 2;
-/// How often the processes that remain in a stopped pod's cgroup are killed, as upstream.
+/// Maximum attempts to kill the processes that remain in a stopped pod's cgroup, as upstream.
 pub const CGROUP_KILL_ATTEMPTS: u32 = 5;
-/// The time that those processes get to exit after each attempt. It is short, because it blocks a thread.
-pub const CGROUP_KILL_PAUSE: Duration = Duration::from_millis(5);
+/// Delay after each attempt. A large process needs time to free its memory, and the removal is not retried later.
+pub const CGROUP_KILL_PAUSE: Duration = Duration::from_millis(200);
 /// Backoff for volume setup, resizes and teardown.
 pub const SETUP_RETRY: Policy = Policy::exact(Duration::from_millis(500), Duration::from_secs(60));
 /// The interval at which a running pod's generated files are refreshed while the setup of another volume hangs.
@@ -220,7 +220,7 @@ pub const PLUGINS_MAX: usize = 256;
 pub const PLUGINS_DEPTH_MAX: usize = 4;
 /// Timeout for plugin registration calls, as upstream.
 pub const PLUGIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a CSI driver's registration repeats a failed write of the Node or CSINode, as upstream.
+/// Maximum retries of a failed write of the Node or CSINode while a CSI driver registers, as upstream.
 pub const CSI_NODE_RETRIES: u32 = 3;
 /// Backoff after a failed plugin registration, as upstream.
 pub const PLUGIN_RETRY: Policy = Policy::exact(Duration::from_millis(500), Duration::from_secs(122));

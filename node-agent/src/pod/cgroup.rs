@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use super::resources::{self, Qos};
 use crate::{
     cri::v1::{HugepageLimit, LinuxContainerResources},
+    limits::{CGROUP_KILL_ATTEMPTS, CGROUP_KILL_PAUSE},
     options::SwapBehavior,
     shared::Shared,
     spec,
@@ -66,13 +67,17 @@ pub fn limit_pod(shared: &Shared, pod: &Pod, limits: &LinuxContainerResources) -
     shared.kernel.limit_cgroup(&group, limits)
 }
 
-/// Removes the cgroup that an external runtime leaves behind after a pod has stopped.
-pub fn remove_pod(shared: &Shared, uid: &str) {
+/// Removes the cgroup that an external runtime leaves behind after a pod has stopped, and kills its processes.
+pub async fn remove_pod(shared: &Shared, uid: &str) {
     for class in [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort] {
-        shared.kernel.remove_cgroup(&format!(
-            "{}/pod{uid}",
-            resources::class_cgroup(&shared.options.cgroup_root, class)
-        ));
+        let group = format!("{}/pod{uid}", resources::class_cgroup(&shared.options.cgroup_root, class));
+        // A killed process needs time to exit, and may have forked before the signal.
+        for _ in 0..CGROUP_KILL_ATTEMPTS {
+            if !shared.kernel.remove_cgroup(&group) {
+                break;
+            }
+            tokio::time::sleep(CGROUP_KILL_PAUSE).await;
+        }
     }
 }
 

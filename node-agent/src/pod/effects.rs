@@ -258,7 +258,7 @@ pub(super) async fn tear_down(shared: Arc<Shared>, pod: Arc<Pod>) -> Outcome {
 /// Tears down a pod's volumes and unprepares its ResourceClaims concurrently, so that a slow driver in one
 /// step does not delay the other.
 pub(super) async fn release_resources(shared: &Arc<Shared>, uid: &str) -> Result<(), TearDownError> {
-    cgroup::remove_pod(shared, uid);
+    Box::pin(cgroup::remove_pod(shared, uid)).await;
     let claims = Box::pin(dra::prepare::unprepare(&shared.dra, uid));
     let (volumes, claims) = tokio::join!(shared.host.tear_down_volumes(shared, uid), claims);
     volumes?;

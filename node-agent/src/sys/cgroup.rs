@@ -8,8 +8,6 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::limits;
-
 /// Where cgroups are mounted.
 pub const MOUNT: &str = "/sys/fs/cgroup";
 
@@ -70,28 +68,26 @@ pub fn limit(mount: &Path, group: &str, limits: &Limits) -> io::Result<()> {
 }
 
 /// Removes a cgroup and its descendants from all hierarchies, and kills the processes that remain in them.
-pub fn remove(mount: &Path, group: &str) {
+/// Returns whether it killed any. Their cgroups can be removed only after they have exited.
+pub fn remove(mount: &Path, group: &str) -> bool {
     let (unified, is_v2) = directory(mount, "", group);
     if is_v2 {
         return remove_tree(&unified);
     }
+    let mut has_killed = false;
     for tree in fs::read_dir(mount).into_iter().flatten().flatten() {
-        remove_tree(&tree.path().join(group.trim_start_matches('/')));
+        has_killed |= remove_tree(&tree.path().join(group.trim_start_matches('/')));
     }
+    has_killed
 }
 
-fn remove_tree(directory: &Path) {
+fn remove_tree(directory: &Path) -> bool {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut has_killed = false;
     for child in entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
-        remove_tree(&child.path());
+        has_killed |= remove_tree(&child.path());
     }
-    // A killed process needs a moment to exit, and may have forked meanwhile.
-    for _ in 0..limits::CGROUP_KILL_ATTEMPTS {
-        if fs::remove_dir(directory).is_ok() || !kill_processes(directory) {
-            return;
-        }
-        std::thread::sleep(limits::CGROUP_KILL_PAUSE);
-    }
+    (fs::remove_dir(directory).is_err() && kill_processes(directory)) || has_killed
 }
 
 /// Kills the processes of one cgroup, and returns whether it had any.
@@ -169,7 +165,7 @@ mod tests {
             assert_eq!(unreclaimable_bytes(mount.path(), "/a"), Some(70));
             let (empty, _) = directory(mount.path(), "memory", "/a/pod");
             fs::create_dir_all(empty.join("container")).unwrap();
-            remove(mount.path(), "/a/pod");
+            assert!(!remove(mount.path(), "/a/pod"));
             assert!(!empty.exists());
         }
     }
@@ -180,7 +176,7 @@ mod tests {
         let mut child = std::process::Command::new("sleep").arg("5").spawn().unwrap();
         fs::create_dir_all(mount.path().join("pids/pod/left")).unwrap();
         fs::write(mount.path().join("pids/pod/left/cgroup.procs"), format!("0\n{}\n", child.id())).unwrap();
-        remove(mount.path(), "/pod");
+        assert!(remove(mount.path(), "/pod"));
         assert!(!child.wait().unwrap().success());
     }
 }

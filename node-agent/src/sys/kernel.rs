@@ -53,8 +53,9 @@ pub trait Kernel: Send + Sync + 'static {
     fn mounts_below(&self, path: &Path) -> io::Result<Vec<PathBuf>>;
     /// Sets the limits of a cgroup, if it exists.
     fn limit_cgroup(&self, group: &str, limits: cgroup::Limits) -> io::Result<()>;
-    /// Removes a cgroup and its descendants, and kills the processes that remain in them.
-    fn remove_cgroup(&self, group: &str);
+    /// Removes a cgroup and its descendants, and kills the processes that remain in them. Returns whether it
+    /// killed any, in which case the call must be repeated once they have exited.
+    fn remove_cgroup(&self, group: &str) -> bool;
 }
 
 /// A [`Kernel`] that records operations instead of performing them.
@@ -135,7 +136,8 @@ impl Kernel for Fake {
         Ok(())
     }
 
-    fn remove_cgroup(&self, group: &str) {
+    fn remove_cgroup(&self, group: &str) -> bool {
         self.cgroups.lock().remove(group);
+        false
     }
 }

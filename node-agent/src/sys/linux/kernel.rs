@@ -120,8 +120,8 @@ impl Kernel for Linux {
         cgroup::limit(Path::new(cgroup::MOUNT), group, &limits)
     }
 
-    fn remove_cgroup(&self, group: &str) {
-        cgroup::remove(Path::new(cgroup::MOUNT), group);
+    fn remove_cgroup(&self, group: &str) -> bool {
+        cgroup::remove(Path::new(cgroup::MOUNT), group)
     }
 }
 

@@ -181,7 +181,7 @@ fused! { Kernel
         write own_by_group(path: &Path, group: u32, read_only: bool) -> io::Result<()>;
         write limit(directory: &Path, bytes: u64) -> io::Result<bool>;
         write limit_cgroup(group: &str, limits: cgroup::Limits) -> io::Result<()>;
-        write remove_cgroup(group: &str);
+        write remove_cgroup(group: &str) -> bool;
     }
     async {}
 }
