@@ -45,6 +45,18 @@ struct State {
     hook: Option<Hook>,
 }
 
+impl State {
+    fn check_refusal(&mut self, key: &str) -> Result<()> {
+        if let Some((times, error)) = self.refuse.get_mut(key)
+            && *times > 0
+        {
+            *times -= 1;
+            return Err(error.clone());
+        }
+        Ok(())
+    }
+}
+
 type Hook = Box<dyn Fn(&str) + Send>;
 
 #[derive(Clone)]
@@ -157,13 +169,7 @@ impl Fake {
         let line = format!("{call} {subject}");
         state.calls.push(line.clone());
         let key = if state.refuse.contains_key(line.as_str()) { line.as_str() } else { call };
-        if let Some((times, error)) = state.refuse.get_mut(key)
-            && *times > 0
-        {
-            *times -= 1;
-            return Err(error.clone());
-        }
-        Ok(())
+        state.check_refusal(key)
     }
 
     fn container_name(&self, id: &str) -> Result<String> {
@@ -338,7 +344,8 @@ impl Runtime for Fake {
     }
 
     async fn list_sandboxes(&self, selector: Selector) -> Result<Vec<v1::PodSandbox>> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        state.check_refusal("list_sandboxes")?;
         let chosen = state.sandboxes.values().filter(|s| matches(&s.status.labels, &selector));
         Ok(chosen.map(|s| listed_sandbox(s.status.clone())).collect())
     }

@@ -57,6 +57,10 @@ impl RelistHealth {
     fn succeed(&self) {
         *self.0.lock() = None;
     }
+
+    fn is_failing(&self) -> bool {
+        self.0.lock().is_some()
+    }
 }
 
 /// Manages the node's pod workers.
@@ -448,6 +452,10 @@ impl Supervisor {
     /// Removes the directories of pods that are in neither the API nor the runtime. Cleanup blocked by a
     /// missing storage driver is retried later.
     async fn remove_stray_dirs(&mut self, shutdown: &CancellationToken) {
+        // The inventory may lack a running pod, and the cleanup would kill it without a grace period.
+        if self.shared.relist_health.is_failing() {
+            return;
+        }
         let pods = self.shared.host.pods_with_files(&self.shared.options).await;
         let known: HashSet<String> = self.pods.list().iter().map(|p| spec::uid(p).to_owned()).collect();
         for (uid, logs) in pods {

@@ -282,6 +282,20 @@ async fn the_pre_stop_hook_runs_for_an_orphan_and_after_a_failed_post_start_hook
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_orphan_keeps_its_cgroup_while_the_runtime_is_down() {
+    let mut node = Node::start().await;
+    let pod = node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
+    node.wait_for_pod("ready", is_ready).await;
+    node.stop_agent().await;
+    let deletion = client::DeleteParams::default().grace_period(0);
+    node.client.namespaced::<Pod>("default").delete_with("p", &deletion).await.unwrap();
+    node.runtime.refuse("list_sandboxes", u32::MAX, Error::new(Kind::Failed, "down"));
+    node.start_agent();
+    tokio::time::sleep(limits::VOLUME_GC * 2).await;
+    assert!(node.kernel.cgroups.lock().contains_key(&crate::resources::cgroup_parent("", &pod)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_container_that_cannot_be_stopped_is_killed_with_its_sandbox() {
     let node = Node::start().await;
     node.runtime.refuse("stop_container", u32::MAX, Error::new(Kind::Failed, "stuck"));
