@@ -12,8 +12,8 @@ pub const SHIM_MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Maximum size of a data frame on an exec or attach stream, in bytes. Matches the largest pipe read.
 pub const STREAM_FRAME_BYTES_MAX: usize = 64 << 10;
 
-/// The most input that a process can appear to accept without reading any, in bytes: the capacity of a pipe,
-/// and the frame that was being written.
+/// Maximum input that can be written to a process that does not read, in bytes: the capacity of a pipe plus one
+/// frame.
 pub const UNREAD_INPUT_BYTES_MAX: u64 = 128 << 10;
 
 /// Maximum output in one WebSocket message, in bytes. Matches the kubelet. Some clients disconnect if a

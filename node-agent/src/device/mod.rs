@@ -74,7 +74,7 @@ pub struct Plugins {
     promised: Mutex<BTreeMap<String, BTreeMap<String, usize>>>,
     /// Serializes device selection per resource.
     choosing: KeyedMutex<String>,
-    /// Disconnects each plugin that the plugin watcher found, by registration socket.
+    /// The tokens that disconnect the plugins found by the plugin watcher, by registration socket.
     discovered: Mutex<BTreeMap<PathBuf, CancellationToken>>,
     arrivals: mpsc::Sender<Plugin>,
 }

@@ -108,7 +108,7 @@ pub async fn unprepare(drivers: &Drivers, uid: &str) -> Result<(), Error> {
         claims.retain(|claim| others().all(|theirs| theirs.uid != claim.uid));
     });
     if claims.len() < count && !claims.is_empty() {
-        // Give up the shared claims first, so that a failure below does not keep them prepared.
+        // Release the shared claims first, so that a failure below does not keep them prepared.
         drivers.claims.update(uid, |known| known.clone_from(&claims))?;
     }
     drivers.prepared.lock().retain(|known, _| claims.iter().all(|claim| claim.uid != *known));

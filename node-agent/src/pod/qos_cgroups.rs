@@ -44,9 +44,9 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
     shutdown.run_until_cancelled(work).await;
 }
 
-/// Applies the limits of the top-level pod cgroup and the QoS class cgroups. Must also be called after
-/// creating a sandbox, because the runtime removes these cgroups with their last pod and recreates them with
-/// defaults. Returns true on success.
+/// Applies the limits of the top-level pod cgroup and the QoS class cgroups. Must also be called before
+/// a sandbox's first container starts, because the runtime removes these cgroups with their last pod and
+/// recreates them with defaults. Returns true on success.
 pub fn apply(shared: &Shared) -> bool {
     let mut is_applied = true;
     let started = tokio::time::Instant::now();

@@ -141,8 +141,8 @@ impl Start {
         outcome
     }
 
-    /// Limits the cgroups that the runtime has created with the sandbox. The action that created it may have
-    /// been interrupted, so this is done before the first container starts.
+    /// Limits the cgroups that the runtime created with the sandbox. This runs before the first container starts,
+    /// because the agent may have stopped right after creating the sandbox.
     fn limit_pod(&self) {
         let Self { shared, pod, .. } = self;
         if let Err(error) = cgroup::limit_pod(shared, pod, &cgroup::of_pod(shared, pod)) {

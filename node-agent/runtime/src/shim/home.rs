@@ -1,4 +1,4 @@
-//! Sets `HOME` for a process whose image and pod do not, from the container's current `/etc/passwd`.
+//! Takes `HOME` from the container's current `/etc/passwd`, unless the image or the pod sets it.
 
 use std::fs::File;
 use std::io::{self, Read};
