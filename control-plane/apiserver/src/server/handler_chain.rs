@@ -26,7 +26,8 @@ use crate::{
     aggregation::{self, Aggregator},
     audit::{self, Auditor, Origin},
     authn::{
-        Authenticator, Identity, StaticTokens, jwt, revocation::Revocations, token, token_file, unauthorized,
+        Authenticator, Identity, Peer, StaticTokens, bearer, jwt, revocation::Revocations, token, token_file,
+        unauthorized,
     },
     authz::{Authorizer, chain, impersonate},
     connect::node::NodeClient,
@@ -192,9 +193,14 @@ impl HandlerChain {
         {
             return not_ready(from, &request, &what, is_grpc, why);
         }
-        if from.not_after.is_some_and(|not_after| not_after < jiff::Timestamp::now()) {
-            // The client presents its renewed certificate only on a new connection.
+        let is_untrusted = matches!(from.peer, Peer::Untrusted) && matches!(bearer(&headers), Ok(None));
+        if is_untrusted || from.not_after.is_some_and(|not_after| not_after < jiff::Timestamp::now()) {
+            // A renewed certificate, or a CA that this server loads later, counts only on a new connection.
             from.close_gracefully();
+            if is_untrusted && is_grpc {
+                // During a CA rotation, another server may trust the certificate already.
+                return not_ready(from, &request, &what, true, "the client certificate is not trusted");
+            }
             return refused(&Identity::default(), &unauthorized());
         }
         let (certificate, annotations) = (from.certificate.as_ref(), &origin.annotations);

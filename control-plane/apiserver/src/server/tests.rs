@@ -173,6 +173,18 @@ async fn a_client_certificate_expires_on_an_open_connection() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_grpc_client_with_an_untrusted_certificate_is_sent_to_another_server() {
+    let (server, _) = start().await;
+    let mut from = Connection::local(Identity::anonymous());
+    from.peer = crate::authn::Peer::Untrusted;
+    for (media, fails_over) in [("application/grpc", true), ("application/json", false)] {
+        let request = http::Request::get(NAMESPACES).header("content-type", media);
+        let response = Box::pin(server.chain.handle(&from, request.body(Default::default()).unwrap())).await;
+        assert_eq!(response.headers().contains_key("kontiki-not-ready"), fails_over, "{media}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_server_is_alive_but_not_ready_until_the_default_objects_exist() {
     let (server, _) = start().await;
     for (lacks_defaults, expected) in [(true, 500), (false, 200)] {
