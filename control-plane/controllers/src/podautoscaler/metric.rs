@@ -149,7 +149,11 @@ impl Evaluator<'_> {
             let place = format!("{} {}/{}", object.kind, self.sources.namespace, object.name);
             format!("{} on {place}", fetch_error(&metric.name, why))
         })?;
-        let (replicas, current) = self.total(value, &source.target, "object")?;
+        // Unlike for External metrics, the type selects the field that applies.
+        let mut target = source.target.clone();
+        target.value = target.value.filter(|_| source.target.type_ == "Value");
+        target.average_value = target.average_value.filter(|_| source.target.type_ == "AverageValue");
+        let (replicas, current) = self.total(value, &target, "object")?;
         let (metric, described_object) = (metric.clone(), object.clone());
         let name = format!("{} metric {}", object.kind, metric.name);
         let object = Some(ObjectMetricStatus { current, described_object, metric });

@@ -133,6 +133,19 @@ async fn metrics_of_adapters_count_too() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_target_type_of_an_object_metric_selects_its_field() {
+    let load = json!({"type": "Object", "object": {"metric": {"name": "load"},
+        "describedObject": {"apiVersion": "v1", "kind": "Namespace", "name": "ns"},
+        "target": {"type": "Value", "value": "100", "averageValue": "10"}}});
+    let cluster = Cluster::start(json!({"maxReplicas": 9, "metrics": [load]})).await;
+    let response = json!({"items": [{"value": "100"}]});
+    cluster.objects.set_response("/apis/custom.metrics.k8s.io/v1beta2/namespaces/ns/metrics/load", response);
+    let status = cluster.status("ScalingActive", "ValidMetricFound").await;
+    assert_eq!(status["currentMetrics"][0]["object"]["current"], json!({"value": "100"}));
+    assert_eq!(cluster.replicas().await, Some(2));
+}
+
+#[tokio::test(start_paused = true)]
 async fn two_autoscalers_for_the_same_pods_do_nothing() {
     let cluster = Cluster::start(json!({"maxReplicas": 9, "metrics": [cpu(50)]})).await;
     let reference = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
