@@ -105,13 +105,15 @@ pub(super) fn plan(
     unwanted: impl Fn(&str) -> Duration,
     unmount_timeout: Duration,
 ) -> Vec<(String, Step)> {
+    // The machine of a deleted Node may still write to the volume, like that of an unready one.
+    let deleted = Host { is_using: true, ..Host::default() };
     let mut steps = Vec::new();
     for (node, state) in world.present {
         let found = host(node);
         let step = match state {
             State::Detaching => None,
             _ if !world.wanted.contains_key(node) => {
-                let goes = found.is_none_or(|host| host.can_detach(unwanted(node), unmount_timeout));
+                let goes = found.unwrap_or(deleted).can_detach(unwanted(node), unmount_timeout);
                 Some(if goes { Step::Detach } else { Step::Wait })
             }
             State::Attached => found.filter(|host| !host.is_reported_attached).map(|_| Step::ReportAttached),
@@ -247,8 +249,9 @@ mod tests {
         assert!(Host { is_out_of_service: true, ..using }.can_detach(Duration::ZERO, TIMEOUT));
         let present = BTreeMap::from([("a".to_owned(), State::Attached)]);
         let world = World { wanted: &BTreeMap::new(), present: &present, is_shared: false };
-        let steps = plan(&world, |_| None, |_| Duration::ZERO, TIMEOUT);
-        assert_eq!(steps, [("a".to_owned(), Step::Detach)]);
+        for (unwanted, step) in [(TIMEOUT / 2, Step::Wait), (TIMEOUT, Step::Detach)] {
+            assert_eq!(plan(&world, |_| None, |_| unwanted, TIMEOUT), [("a".to_owned(), step)]);
+        }
     }
 
     #[test]
