@@ -144,7 +144,10 @@ pub(super) fn is_shared(volume: &PersistentVolume) -> bool {
 
 /// Returns whether a pod needs its volumes: it is scheduled and has not terminated.
 pub(super) fn needs_volumes(pod: &Pod) -> bool {
-    let statuses = pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten());
+    let statuses = pod
+        .status
+        .iter()
+        .flat_map(|status| status.init_container_statuses.iter().chain(&status.container_statuses).flatten());
     let runs = |state: &pods::ContainerState| state.terminated.is_none() && state.waiting.is_none();
     let mut states = statuses.filter_map(|status| status.state.as_ref());
     let is_over = pods::is_terminal(pod) || refs::is_terminating(pod) && !states.any(runs);
@@ -268,6 +271,8 @@ mod tests {
         assert!(!needs_volumes(&pod("p", json!({"status": {"phase": "Succeeded"}}))));
         assert!(needs_volumes(&pod("p", json!({"metadata": ending, "status": running}))));
         assert!(!needs_volumes(&pod("p", json!({"metadata": ending, "status": ended}))));
+        let initializing = json!({"initContainerStatuses": running["containerStatuses"]});
+        assert!(needs_volumes(&pod("p", json!({"metadata": ending, "status": initializing}))));
     }
 
     #[test]
