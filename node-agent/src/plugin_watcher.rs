@@ -29,6 +29,9 @@ use crate::{
 /// A socket's inode and ctime, which distinguish it from a replacement at the same path.
 type Identity = (u64, i64, i64);
 
+/// The result of a registration. For a CSI driver, it holds the UID of the Node that lists the driver.
+type Outcome = Result<Option<String>, Error>;
+
 /// Why a plugin was not registered.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
@@ -66,7 +69,8 @@ struct Plugin {
 enum State {
     /// Registration is in progress. Holds the number of earlier failures.
     Busy(u32),
-    Registered,
+    /// For a CSI driver, holds the UID of the Node that lists the driver.
+    Registered(Option<String>),
     /// Registration failed. Holds the retry time and the number of failures.
     Failed(Instant, u32),
 }
@@ -88,21 +92,13 @@ pub async fn run(shared: Arc<Shared>, shutdown: CancellationToken) {
 struct Registry {
     shared: Arc<Shared>,
     known: BTreeMap<PathBuf, Plugin>,
-    tasks: JoinSet<Result<(), Error>>,
+    tasks: JoinSet<Outcome>,
     subjects: HashMap<Id, (PathBuf, Identity)>,
-    /// The UID of the Node that the plugins were registered with.
-    node_uid: Option<String>,
 }
 
 impl Registry {
     fn new(shared: Arc<Shared>) -> Self {
-        Self {
-            shared,
-            known: BTreeMap::new(),
-            tasks: JoinSet::new(),
-            subjects: HashMap::new(),
-            node_uid: None,
-        }
+        Self { shared, known: BTreeMap::new(), tasks: JoinSet::new(), subjects: HashMap::new() }
     }
 
     async fn run_loop(mut self) {
@@ -127,8 +123,9 @@ impl Registry {
             // Assume no change, so that a read error does not deregister drivers.
             return warn!(%error, "cannot read the plugin registration directory");
         }
-        self.follow_node();
-        let plan = plan(&self.known, &present, Instant::now());
+        let node = self.shared.own_node.by_name(&self.shared.options.node_name);
+        let node_uid = node.as_ref().and_then(|node| node.metadata.uid.as_deref());
+        let plan = plan(&self.known, &present, node_uid, Instant::now());
         for socket in plan.forget {
             self.forget(socket);
         }
@@ -157,25 +154,11 @@ impl Registry {
             device::registration::deregister(&shared.devices, &socket);
             csi::registration::deregister(&shared, &socket).await;
             dra::registration::deregister(&shared.dra, &socket);
-            Ok(())
+            Ok(None)
         });
     }
 
-    /// Marks all plugins for registration if the Node was recreated, because the CSINode and the topology labels
-    /// were deleted with the old one.
-    fn follow_node(&mut self) {
-        let Some(node) = self.shared.own_node.by_name(&self.shared.options.node_name) else { return };
-        if self.node_uid.is_some() && self.node_uid != node.metadata.uid {
-            // Ignore the results of registrations in progress, which may have used the old Node.
-            self.subjects.clear();
-            for plugin in self.known.values_mut() {
-                plugin.state = State::Failed(Instant::now(), 0);
-            }
-        }
-        self.node_uid.clone_from(&node.metadata.uid);
-    }
-
-    fn settle(&mut self, done: Result<(Id, Result<(), Error>), JoinError>) {
+    fn settle(&mut self, done: Result<(Id, Outcome), JoinError>) {
         let (id, outcome) = match done {
             Ok(done) => done,
             Err(error) => (error.id(), Err(error.into())),
@@ -195,18 +178,25 @@ impl Registry {
         if let State::Busy(earlier) = plugin.state {
             let failures = earlier.saturating_add(1);
             plugin.state = match outcome {
-                Ok(()) => State::Registered,
+                Ok(node_uid) => State::Registered(node_uid),
                 Err(_) => State::Failed(Instant::now() + limits::PLUGIN_RETRY.delay(failures), failures),
             };
         }
     }
 }
 
-fn plan(known: &BTreeMap<PathBuf, Plugin>, present: &BTreeMap<PathBuf, Identity>, now: Instant) -> Plan {
+fn plan(
+    known: &BTreeMap<PathBuf, Plugin>,
+    present: &BTreeMap<PathBuf, Identity>,
+    node_uid: Option<&str>,
+    now: Instant,
+) -> Plan {
     let is_due = |path: &PathBuf, identity: &Identity| match known.get(path) {
-        Some(plugin) if plugin.identity == *identity => match plugin.state {
-            State::Busy(_) | State::Registered => false,
-            State::Failed(at, _) => at <= now,
+        Some(plugin) if plugin.identity == *identity => match &plugin.state {
+            State::Busy(_) | State::Registered(None) => false,
+            // The CSINode and the topology labels are deleted with their Node.
+            State::Registered(Some(listed_by)) => node_uid.is_some_and(|uid| uid != listed_by),
+            State::Failed(at, _) => *at <= now,
         },
         _ => true,
     };
@@ -239,7 +229,7 @@ fn sockets(dir: &Path, depth: usize, found: &mut BTreeMap<PathBuf, Identity>) ->
 }
 
 /// Identifies the plugin at `socket`, registers it, and notifies it of the result.
-async fn register(shared: &Shared, socket: &Path) -> Result<(), Error> {
+async fn register(shared: &Shared, socket: &Path) -> Outcome {
     let mut plugin = RegistrationClient::new(channel(socket));
     let limit = limits::PLUGIN_TIMEOUT;
     let plugin_info = call_plugin("GetInfo", limit, plugin.get_info(InfoRequest {})).await?;
@@ -248,12 +238,17 @@ async fn register(shared: &Shared, socket: &Path) -> Result<(), Error> {
     let endpoint = shared.csi.layout().local_path(endpoint);
     let outcome = match plugin_info.r#type.as_str() {
         _ if name.is_empty() => Err(Error::NoName),
-        "CSIPlugin" => {
-            csi::registration::register(shared, name, versions, &endpoint, socket).await.map_err(Error::Csi)
+        "CSIPlugin" => csi::registration::register(shared, name, versions, &endpoint, socket)
+            .await
+            .map(Some)
+            .map_err(Error::Csi),
+        "DRAPlugin" => {
+            dra::registration::register(&shared.dra, name, versions, &endpoint, socket).map(|()| None)
         }
-        "DRAPlugin" => dra::registration::register(&shared.dra, name, versions, &endpoint, socket),
         "DevicePlugin" => {
-            device::registration::register(&shared.devices, name, versions, &endpoint, Some(socket)).await
+            device::registration::register(&shared.devices, name, versions, &endpoint, Some(socket))
+                .await
+                .map(|()| None)
         }
         other => Err(Error::UnknownType(other.to_owned(), socket.to_owned())),
     };
@@ -263,7 +258,9 @@ async fn register(shared: &Shared, socket: &Path) -> Result<(), Error> {
     // restarts with a new socket.
     let notified =
         call_plugin("NotifyRegistrationStatus", limit, plugin.notify_registration_status(status)).await;
-    outcome.and(notified.map(drop).map_err(Error::Call))
+    let node_uid = outcome?;
+    notified?;
+    Ok(node_uid)
 }
 
 #[cfg(test)]
@@ -277,18 +274,26 @@ mod tests {
         let wait = limits::PLUGIN_RETRY.first();
         let known = [
             ("busy", plugin(1, State::Busy(0))),
-            ("there", plugin(2, State::Registered)),
-            ("replaced", plugin(3, State::Registered)),
+            ("there", plugin(2, State::Registered(Some("node".into())))),
+            ("old node", plugin(8, State::Registered(Some("deleted".into())))),
+            ("replaced", plugin(3, State::Registered(None))),
             ("failed", plugin(4, State::Failed(now, 1))),
             ("failed just now", plugin(5, State::Failed(now + wait, 1))),
-            ("gone", plugin(6, State::Registered)),
+            ("gone", plugin(6, State::Registered(None))),
         ];
         let known = known.map(|(path, plugin)| (PathBuf::from(path), plugin)).into();
-        let present =
-            [("busy", 1), ("there", 2), ("replaced", 30), ("failed", 4), ("failed just now", 5), ("new", 7)];
+        let present = [
+            ("busy", 1),
+            ("there", 2),
+            ("replaced", 30),
+            ("failed", 4),
+            ("failed just now", 5),
+            ("new", 7),
+            ("old node", 8),
+        ];
         let present = present.map(|(path, inode)| (PathBuf::from(path), (inode, 0, 0))).into();
-        let plan = plan(&known, &present, now);
-        assert_eq!(plan.register, ["failed", "new", "replaced"].map(PathBuf::from));
+        let plan = plan(&known, &present, Some("node"), now);
+        assert_eq!(plan.register, ["failed", "new", "old node", "replaced"].map(PathBuf::from));
         assert_eq!(plan.forget, [PathBuf::from("gone")]);
     }
 

@@ -21,10 +21,14 @@ use crate::{limits, shared::Shared};
 /// Node annotation: a JSON object that maps driver names to node IDs.
 pub(super) const IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
-/// Adds a driver to the Node and CSINode. Must not be called concurrently.
+/// Adds a driver to the Node and CSINode, and returns the Node's UID. Must not be called concurrently.
 ///
 /// Retries briefly after an API error, because a failed registration restarts the driver's registrar.
-pub async fn install(shared: &Shared, driver: &str, node_info: &NodeGetInfoResponse) -> Result<(), Error> {
+pub async fn install(
+    shared: &Shared,
+    driver: &str,
+    node_info: &NodeGetInfoResponse,
+) -> Result<String, Error> {
     if node_info.node_id.is_empty() {
         return Err(Error::NoNodeId);
     }
@@ -38,12 +42,17 @@ pub async fn install(shared: &Shared, driver: &str, node_info: &NodeGetInfoRespo
     }
 }
 
-async fn try_install(shared: &Shared, driver: &str, node_info: &NodeGetInfoResponse) -> Result<(), Error> {
+async fn try_install(
+    shared: &Shared,
+    driver: &str,
+    node_info: &NodeGetInfoResponse,
+) -> Result<String, Error> {
     let node: Node = shared.client.all().get(&shared.options.node_name).await?;
     if let Some(patch) = node_patch(&node, driver, &node_info.node_id, &topology(node_info))? {
         shared.client.all::<Node>().merge(refs::name(&node), &patch).await?;
     }
-    put_driver(shared, &node, driver, node_info).await
+    put_driver(shared, &node, driver, node_info).await?;
+    Ok(refs::uid(&node).to_owned())
 }
 
 /// Updates a driver's entry in the CSINode, and leaves the Node alone. Must not be called concurrently.

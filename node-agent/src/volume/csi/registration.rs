@@ -30,14 +30,15 @@ fn check_versions(name: &str, versions: &[String]) -> Result<(), Error> {
     Err(Error::Versions(name.to_owned(), versions.to_vec()))
 }
 
-/// Registers a driver that was discovered at `socket` and serves requests at `endpoint`.
+/// Registers a driver that was discovered at `socket` and serves requests at `endpoint`. Returns the UID of
+/// the Node that now lists it.
 pub async fn register(
     shared: &Shared,
     name: &str,
     versions: &[String],
     endpoint: &Path,
     socket: &Path,
-) -> Result<(), Error> {
+) -> Result<String, Error> {
     check_versions(name, versions)?;
     let driver = Driver::new(endpoint, name, shared.measurements.clone());
     let node_info = driver.info().await;
@@ -51,7 +52,7 @@ pub async fn register(
         // An entry from an earlier registration would attract pods. If this fails, the next attempt repeats it.
         drop(Box::pin(node::uninstall(shared, name)).await);
     }
-    installed?;
+    let node_uid = installed?;
     let registered = Registered { driver, socket: socket.to_owned() };
     shared.csi.registered.send_modify(|all| {
         let of_driver = all.entry(name.to_owned()).or_default();
@@ -59,7 +60,7 @@ pub async fn register(
         of_driver.push(registered);
     });
     info!(driver = name, "a CSI driver has registered");
-    Ok(())
+    Ok(node_uid)
 }
 
 /// Periodically refreshes the volume limits of drivers whose CSIDriver sets an update period. Never returns.
