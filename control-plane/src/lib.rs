@@ -87,7 +87,7 @@ mod tests;
 pub mod agent {
     pub use node::{
         Agent, CpuManagerPolicy, CrashLoopBackOff, Encapsulation, Error, ImageVerificationPolicy, MemorySwap,
-        Options, SwapBehavior, clean_up, join, run_subprocess,
+        Options, ShutdownPeriod, SwapBehavior, clean_up, join, run_subprocess,
     };
 }
 

@@ -26,6 +26,8 @@ pub use data_format::check_data_format;
 pub use join::{join, last_options, leave, prepare};
 pub use kubelet::CrashLoopBackOff;
 pub use network::pod::Encapsulation;
-pub use node_agent::{ImageVerificationPolicy, MemorySwap, SwapBehavior, cpu::Policy as CpuManagerPolicy};
+pub use node_agent::{
+    ImageVerificationPolicy, MemorySwap, ShutdownPeriod, SwapBehavior, cpu::Policy as CpuManagerPolicy,
+};
 pub use options::Options;
 pub use subprocess::run_subprocess;
