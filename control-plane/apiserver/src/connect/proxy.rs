@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use api::{Reason, Status};
 use http::{HeaderValue, Method, Request, header};
 use http_body_util::BodyExt;
+use rand::seq::SliceRandom;
 use serde_json::Value;
 use tonic::body::Body as RequestBody;
 
@@ -104,16 +105,37 @@ pub async fn service(
     to_backend(nodes, context, path, request, &named, to).await
 }
 
+/// Returns a random ready endpoint that is a pod of the Service's namespace. Any other address would let the
+/// author of an EndpointSlice send requests from the server's network.
 async fn endpoint(context: &Context, service: &str, port_name: &str) -> Result<dialer::Target, Status> {
     let namespace = &context.what.namespace;
+    let mut candidates = Vec::new();
     for slice in webhook::endpoint_slices(&context.registry, namespace, service, "").await? {
         let slice: Value = api::json::trusted::from_slice(&slice.json.bytes()).map_err(Status::internal)?;
-        let first = webhook::ready_endpoints(namespace, &slice, port_name).into_iter().next();
-        if let Some(found) = first.filter(|to| to.host.parse::<IpAddr>().is_ok()) {
-            return Ok(found);
+        let ready = webhook::ready_endpoints(namespace, &slice, port_name).into_iter();
+        candidates.extend(ready.filter_map(|to| Some((pod_at(namespace, &slice, &to.host)?.to_owned(), to))));
+    }
+    candidates.shuffle(&mut rand::rng());
+    for (name, to) in candidates {
+        match get(context, "pods", &name).await {
+            Ok(pod) if has_address(&pod, &to.host) => return Ok(to),
+            Err(status) if !status.is(Reason::NotFound) => return Err(status),
+            Ok(_) | Err(_) => {}
         }
     }
     Err(Status::unavailable(format!("no endpoints available for service {service:?}")))
+}
+
+/// Returns the name of the pod in `namespace` that an EndpointSlice references for an address.
+fn pod_at<'a>(namespace: &str, slice: &'a Value, address: &str) -> Option<&'a str> {
+    let mut endpoints = slice["endpoints"].as_array()?.iter();
+    let reference = &endpoints.find(|endpoint| endpoint["addresses"][0] == address)?["targetRef"];
+    reference["name"].as_str().filter(|_| reference["namespace"] == namespace)
+}
+
+fn has_address(pod: &Value, address: &str) -> bool {
+    let mut addresses = pod["status"]["podIPs"].as_array().into_iter().flatten();
+    current_address(pod).is_some() && addresses.any(|entry| entry["ip"] == address)
 }
 
 /// Proxies to a node agent, or to another port of its node.
@@ -255,6 +277,21 @@ mod tests {
             assert!(is_local(ip.parse().unwrap()), "{ip}");
         }
         assert!(!is_local("10.244.0.7".parse().unwrap()));
+    }
+
+    #[test]
+    fn an_endpoint_must_be_a_pod_of_the_namespace_with_that_address() {
+        let slice = serde_json::json!({"endpoints": [
+            {"addresses": ["10.0.0.1"], "targetRef": {"namespace": "a", "name": "web"}},
+            {"addresses": ["10.0.0.2"], "targetRef": {"namespace": "b", "name": "web"}},
+            {"addresses": ["10.0.0.3"]},
+        ]});
+        let pods = ["10.0.0.1", "10.0.0.2", "10.0.0.3"].map(|address| pod_at("a", &slice, address));
+        assert_eq!(pods, [Some("web"), None, None]);
+        let status =
+            serde_json::json!({"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}, {"ip": "fd00::1"}]});
+        let pod = serde_json::json!({"status": status});
+        assert_eq!(["fd00::1", "10.0.0.3"].map(|address| has_address(&pod, address)), [true, false]);
     }
 
     #[test]
