@@ -43,10 +43,10 @@ intended:
   shapes: root-dot-dot
   lines: ['outcome: Running => ErrImagePull']
 - reason: These pods run here and fail on the reference. No working manifest depends on the failure.
-  shapes: pod-group-only|config-nested-file|image-workdir-relative|mount-at-dev|binary-no-shebang
+  shapes: pod-group-only|config-nested-file|image-workdir-relative|mount-at-dev
   lines: ['outcome: Failed\w* => (Running|Succeeded)']
 - reason: Errors are worded differently. A command that cannot run is always a StartError, and the cause is also in the log.
-  shapes: command-(not-in-path|missing|directory|not-executable)|workdir-file|binary-no-interpreter|resources-(too-much-.*|huge-pages)
+  shapes: command-(not-in-path|missing|directory|not-executable)|workdir-file|binary-no-(interpreter|shebang)|resources-(too-much-.*|huge-pages)
   lines:
   - 'status\S*\.message: .* => (unable to start container process|Pod was rejected): .*'
   - 'log stderr: .* => F (exec:|entering) .*'
@@ -70,3 +70,8 @@ older reference:
 - reason: Kubelet 1.34 keeps the quotes of a value in an environment file.
   shapes: env-file
   lines: ["env A: 'a' => a"]
+- reason: Older versions of runc leave a container's root a slave of the host's mount. Version 1.5 makes it private.
+  lines: ['mount /: (overlay r[ow],relatime) master => \1']
+- reason: Kubelet 1.34 does not give the symlink of a token the owner of its file.
+  shapes: token-(non-root|fs-group)|projected-fs-group
+  lines: ['\w+ \S+: lrwxrwxrwx 0:(\d+ \S+) => lrwxrwxrwx 1000:\1']
