@@ -67,6 +67,15 @@ impl<'a> Offer<'a> {
     fn is_taken(&self) -> bool {
         self.usage.is_some_and(|usage| usage.whole > 0 || !is_shareable(self.device()))
     }
+
+    /// Whether a shared device has capacity for this offer, besides its allocations and the `pending` ones.
+    fn has_capacity<'p>(&self, pending: impl Iterator<Item = &'p Amounts> + Clone) -> bool {
+        self.device().capacity.iter().flatten().all(|(name, all)| {
+            let amount = |share: &Amounts| share.get(name).copied();
+            let own = [amount(&self.consumed), self.usage.and_then(|usage| amount(&usage.consumed))];
+            sum(pending.clone().map(amount).chain(own).flatten()) <= capacity::read(&all.value)
+        })
+    }
 }
 
 /// The candidate devices for a device request, or for one of its `firstAvailable` alternatives.
@@ -179,7 +188,10 @@ fn offers_for<'a>(
                 let Some(consumed) = capacity::consumption(device, &wanted.capacity) else { continue };
                 offer.consumed = if is_shareable(device) { consumed } else { Amounts::new() };
             }
-            all.push(offer);
+            // A shared device without enough capacity left does not match, so `All` does not include it.
+            if wanted.has_admin_access || !is_shareable(device) || offer.has_capacity(std::iter::empty()) {
+                all.push(offer);
+            }
         }
     }
     Offers { all, error: None }
@@ -307,7 +319,7 @@ impl<'s, 'a> Search<'s, 'a> {
     }
 
     /// Returns the chosen devices that count as in use, which excludes those allocated with admin access.
-    fn devices_in_use(&self) -> impl Iterator<Item = &'s Offer<'a>> {
+    fn devices_in_use(&self) -> impl Iterator<Item = &'s Offer<'a>> + Clone {
         self.chosen
             .iter()
             .filter(|chosen| !self.chosen_alternative(chosen).has_admin_access)
@@ -326,16 +338,8 @@ impl<'s, 'a> Search<'s, 'a> {
         if !is_shareable(device) {
             return !offer.is_taken() && same.next().is_none();
         }
-        !offer.is_taken()
-            && device.capacity.iter().flatten().all(|(name, all)| {
-                let ours = self
-                    .devices_in_use()
-                    .filter(|other| other.is(offer))
-                    .chain([offer])
-                    .map(|one| &one.consumed);
-                let shares = ours.chain(offer.usage.map(|usage| &usage.consumed));
-                sum(shares.filter_map(|share| share.get(name).copied())) <= capacity::read(&all.value)
-            })
+        let pending = self.devices_in_use().filter(|other| other.is(offer)).map(|other| &other.consumed);
+        !offer.is_taken() && offer.has_capacity(pending)
     }
 
     fn meets_constraints(&self, next: &TentativeChoice<'s, 'a>) -> bool {

@@ -198,6 +198,8 @@ fn a_shareable_device_is_given_out_until_its_capacity_is_used() {
     assert_eq!(json!(first.consumed_capacity), json!({"rate": "6G"}));
     assert_eq!(allocate(&mut cluster, "2", rate("5G")), NOT_ALL);
     assert_eq!(allocate(&mut cluster, "3", rate("4G")), "a: r=link");
+    publish(&mut cluster, "t", "a", json!({"pool": {"name": "spare"}, "devices": [{"name": "spare"}]}));
+    assert_eq!(allocate(&mut cluster, "4", exactly(json!({"allocationMode": "All"}))), "a: r=spare");
 }
 
 #[test]
