@@ -128,13 +128,17 @@ pub(crate) fn allocate<'a>(
     }))
 }
 
-/// Returns the pools accessible from a node. Pools without binding conditions come first.
+/// Returns the pools accessible from a node. Those without binding conditions there come first.
 fn pools_of<'a>(node: &Node, devices: &'a Devices) -> Vec<&'a Pool> {
     let listed =
         |name: &str| devices.pools_of.get(name).into_iter().flatten().filter_map(|id| devices.pools.get(id));
     let reaches = |pool: &&Pool| (0..pool.len()).any(|at| pool.reach(at).includes(node));
     let mut pools: Vec<&Pool> = listed(&node.name).chain(listed("").filter(reaches)).collect();
-    pools.sort_by_key(|pool| (pool.has_binding_conditions, &pool.id));
+    let waits = |pool: &Pool| {
+        let is_waiting = |at| pool.device(at).binding_conditions.is_some() && pool.reach(at).includes(node);
+        pool.has_binding_conditions && (0..pool.len()).any(is_waiting)
+    };
+    pools.sort_by_cached_key(|pool: &&'a Pool| (waits(pool), &pool.id));
     pools
 }
 

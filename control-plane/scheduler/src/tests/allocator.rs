@@ -277,3 +277,14 @@ fn the_patterns_of_a_pod_share_one_limit() {
         assert_eq!(why.contains("too large in total"), is_rejected, "{why}");
     }
 }
+
+#[test]
+fn binding_conditions_on_another_node_do_not_demote_a_pool() {
+    let mut cluster = two_nodes();
+    let pool = json!({"name": "first", "resourceSliceCount": 2});
+    let slow = json!({"name": "slow", "bindingConditions": ["Attached"]});
+    publish(&mut cluster, "1", "gone", json!({"pool": pool, "devices": [slow]}));
+    publish(&mut cluster, "2", "a", json!({"pool": pool, "devices": [{"name": "preferred"}]}));
+    publish(&mut cluster, "3", "a", json!({"pool": {"name": "second"}, "devices": [{"name": "other"}]}));
+    assert_eq!(allocate(&mut cluster, "c", exactly(json!({}))), "a: r=preferred");
+}
