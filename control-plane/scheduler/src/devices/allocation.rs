@@ -109,9 +109,10 @@ fn configurations(
     }
     let requested = requests.claims[claim].spec.as_ref().and_then(|spec| spec.devices.as_ref());
     for config in requested.into_iter().flat_map(|requested| requested.config.iter().flatten()) {
-        if served
-            .iter()
-            .any(|(request, one)| requests.requests[*request].is_among(*one, config.requests.as_deref()))
+        if config.requests.as_ref().is_none_or(Vec::is_empty)
+            || served
+                .iter()
+                .any(|(request, one)| requests.requests[*request].is_among(*one, config.requests.as_deref()))
         {
             let (requests, opaque) = (config.requests.clone(), config.opaque.clone());
             all.push(DeviceAllocationConfiguration { source: "FromClaim".to_owned(), requests, opaque });

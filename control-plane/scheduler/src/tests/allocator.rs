@@ -288,3 +288,10 @@ fn binding_conditions_on_another_node_do_not_demote_a_pool() {
     publish(&mut cluster, "3", "a", json!({"pool": {"name": "second"}, "devices": [{"name": "other"}]}));
     assert_eq!(allocate(&mut cluster, "c", exactly(json!({}))), "a: r=preferred");
 }
+
+#[test]
+fn a_claim_without_requests_keeps_its_configuration() {
+    let devices = json!({"config": [{"opaque": {"driver": "gpu.io", "parameters": {}}}]});
+    let (_, found) = allocation(&mut two_nodes(), "c", devices).unwrap();
+    assert_eq!(found.devices.unwrap().config.unwrap()[0].source, "FromClaim");
+}
