@@ -151,7 +151,17 @@ impl Claims {
             let Some(claim) = newest.filter(|claim| allocation::of(claim).is_some()) else {
                 return Err(format!("claim {key} got deallocated elsewhere in the meantime"));
             };
-            are_ready &= allocation::is_ready(&claim)?;
+            if allocation::is_ready(&claim)? {
+                continue;
+            }
+            // Count from the allocation. Otherwise, pods that share the claim would time out in turns, and
+            // it would never be deallocated.
+            let since = allocation::of(&claim).and_then(|one| one.allocation_timestamp.as_ref());
+            let waited = since.map(|since| client::clock::now().duration_since(since.0).as_secs_f64());
+            if waited.is_some_and(|waited| waited > self.timeout.as_secs_f64()) {
+                return Err(format!("device binding timeout: claim={}", key.name));
+            }
+            are_ready = false;
         }
         Ok(are_ready)
     }

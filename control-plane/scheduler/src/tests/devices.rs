@@ -154,3 +154,16 @@ async fn a_rule_keeps_pods_from_the_devices_that_it_selects_until_it_is_deleted(
     assert_eq!(api.bound("p").await, "n");
     assert!(before.elapsed().as_secs() < 60, "{:?}", before.elapsed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_binding_timeout_counts_from_the_allocation() {
+    let api = with_device(json!({"name": "d"})).await;
+    claim(&api, "c").await;
+    let finalizer = json!({"metadata": {"finalizers": [allocation::FINALIZER]}});
+    api.client.namespaced::<ResourceClaim>("ns").merge("c", &finalizer).await.unwrap();
+    let result = json!({"request": "r", "driver": "gpu.io", "pool": "n", "device": "stuck", "bindingConditions": ["Attached"]});
+    let stuck = json!({"allocationTimestamp": "2020-01-01T00:00:00Z", "devices": {"results": [result]}});
+    write_status(&api, "c", json!({"allocation": stuck})).await;
+    api.pod("p", using("c")).await;
+    assert_eq!(api.all_bound().await, ["p"]);
+}
