@@ -62,31 +62,32 @@ impl Reporter {
         Self { events, client: context.client.clone(), pods, backlog: Arc::default(), tasks }
     }
 
-    /// Records an event about a pod, with `scheduler` as the source.
+    /// Records an event about a pod, with its scheduler as the source.
     pub(crate) fn event(
         &self,
-        scheduler: &str,
         pod: &Pod,
         kind: EventType,
         reason: &str,
-        message: impl Into<String>,
+        action: &'static str,
+        message: String,
     ) {
-        let about = ObjectReference {
-            api_version: Some("v1".to_owned()),
-            kind: Some("Pod".to_owned()),
-            namespace: Some(pod.namespace.clone()),
-            name: Some(pod.name.clone()),
-            uid: Some(pod.uid.clone()),
-            ..ObjectReference::default()
-        };
-        if let Some(recorder) = self.events.get(scheduler) {
-            recorder.event(&about, kind, reason, message);
+        if let Some(recorder) = self.events.get(&pod.scheduler) {
+            recorder.action_event(reference(pod), kind, reason, message, action, None);
+        }
+    }
+
+    /// Records that `preemptor` has preempted `victim`.
+    pub(crate) fn preempted(&self, victim: &Pod, preemptor: &Pod, node: &str) {
+        if let Some(recorder) = self.events.get(&preemptor.scheduler) {
+            let message = format!("Preempted by pod {} on node {node}", preemptor.uid);
+            let (about, related) = (reference(victim), Some(reference(preemptor)));
+            recorder.action_event(about, EventType::Normal, "Preempted", message, "Preempting", related);
         }
     }
 
     /// Reports a failed scheduling attempt. `nominated` is the nominated node, or empty.
     pub(crate) fn unscheduled(&self, pod: &Pod, reason: &str, why: &str, nominated: &str) {
-        self.event(&pod.scheduler, pod, EventType::Warning, "FailedScheduling", why);
+        self.event(pod, EventType::Warning, "FailedScheduling", "Scheduling", why.to_owned());
         self.send(pod, Some((reason.to_owned(), why.to_owned())), nominated);
     }
 
@@ -107,6 +108,17 @@ impl Reporter {
             let writer = write_all(self.client.clone(), self.pods.clone(), Arc::clone(&self.backlog));
             self.tasks.spawn_until_stopped("pod status writer", writer);
         }
+    }
+}
+
+fn reference(pod: &Pod) -> ObjectReference {
+    ObjectReference {
+        api_version: Some("v1".to_owned()),
+        kind: Some("Pod".to_owned()),
+        namespace: Some(pod.namespace.clone()),
+        name: Some(pod.name.clone()),
+        uid: Some(pod.uid.clone()),
+        ..ObjectReference::default()
     }
 }
 

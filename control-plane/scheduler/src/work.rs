@@ -26,6 +26,7 @@ use crate::{
     claims::{Claims, PREEMPTED},
     cluster::{Cluster, Slot},
     cycle::Scheduler,
+    devices::allocation,
     evict::{Evicted, Eviction},
     extender::ExtenderCall,
     gang::{Gangs, PodGroup},
@@ -140,6 +141,17 @@ impl Work {
 
     /// Queues a placed pod for PreBind or for binding.
     fn dispatch(&mut self, placed: AssumedPod, round: &mut Round) {
+        let mut devices = placed.devices.iter().flat_map(|one| allocation::results(&one.allocation));
+        if devices.any(|device| device.binding_conditions.as_ref().is_some_and(|all| !all.is_empty())) {
+            let message = format!("waiting for binding conditions for device on node {}", placed.node);
+            self.reporter.event(
+                &placed.pod,
+                EventType::Normal,
+                "BindingConditionsPending",
+                "Scheduling",
+                message,
+            );
+        }
         if placed.has_claims() || !placed.reserved.is_empty() {
             let claims = self.claims();
             self.pre_binds.insert(placed.pod.uid.clone(), claims.preempted.clone());
@@ -151,8 +163,7 @@ impl Work {
 
     fn report_preempted(&self, victim: &Pod, preemptor: &Pod, node: &str) {
         self.metrics.victims.inc();
-        let message = format!("Preempted by pod {} on node {node}", preemptor.uid);
-        self.reporter.event(&preemptor.scheduler, victim, EventType::Normal, "Preempted", message);
+        self.reporter.preempted(victim, preemptor, node);
     }
 
     /// Handles the results of deleting preemption victims.
@@ -226,7 +237,7 @@ impl Work {
                     self.waiting.remove(&pod.uid);
                     self.queue.remove(&pod.uid);
                     let message = format!("Successfully assigned {} to {node}", pod.key());
-                    self.reporter.event(&pod.scheduler, &pod, EventType::Normal, "Scheduled", message);
+                    self.reporter.event(&pod, EventType::Normal, "Scheduled", "Binding", message);
                 }
                 Err(why) => {
                     // Forget the assumed pod, unless the informer already shows it as bound.

@@ -146,6 +146,8 @@ impl Correlator {
             type_: Some(report.kind.as_str().to_owned()),
             reason: Some(report.reason.clone()),
             message: Some(message),
+            action: report.action.map(str::to_owned),
+            related: report.related.as_deref().cloned(),
             count: Some(series.count),
             first_timestamp: Some(clock::whole_seconds(series.first_at)),
             last_timestamp: Some(clock::whole_seconds(now)),
@@ -209,6 +211,8 @@ mod tests {
             reason: "R".into(),
             message: message.into(),
             annotations: [].into(),
+            action: None,
+            related: None,
         }
     }
 

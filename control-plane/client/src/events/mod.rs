@@ -57,6 +57,8 @@ struct Report {
     reason: String,
     message: String,
     annotations: BTreeMap<String, String>,
+    action: Option<&'static str>,
+    related: Option<Box<ObjectReference>>,
 }
 
 /// A handle for recording events. Cheap to clone.
@@ -117,7 +119,25 @@ impl Recorder {
         annotations: BTreeMap<String, String>,
     ) {
         let (about, reason, message) = (about.clone(), reason.to_owned(), message.into());
-        let report = Report { about, kind, reason, message, annotations };
+        self.send(Report { about, kind, reason, message, annotations, action: None, related: None });
+    }
+
+    /// Records an event that names the action taken, and optionally a second object that it involves.
+    #[doc(hidden)]
+    pub fn action_event(
+        &self,
+        about: ObjectReference,
+        kind: EventType,
+        reason: &str,
+        message: String,
+        action: &'static str,
+        related: Option<ObjectReference>,
+    ) {
+        let (reason, action, related) = (reason.to_owned(), Some(action), related.map(Box::new));
+        self.send(Report { about, kind, reason, message, annotations: BTreeMap::new(), action, related });
+    }
+
+    fn send(&self, report: Report) {
         // Boxed because each channel preallocates 32 slots, and a node has dozens of recorders.
         if self.sender.try_send(Box::new(report)).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);

@@ -93,6 +93,7 @@ async fn a_pod_waits_for_its_device_to_be_attached_and_goes_elsewhere_if_that_fa
         let condition = json!({"type": condition, "status": "True", "reason": "Said", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
         write_status(&api, "c", json!({"devices": [{"driver": "gpu.io", "pool": pool, "device": "d", "conditions": [condition]}]})).await;
     };
+    api.event("BindingConditionsPending", "on node n").await;
     report("n", "Broken").await;
     api.client.all::<ResourceSlice>().delete("n").await.unwrap();
     api.event("FailedScheduling", "device binding failed: claim=c, reason=Said").await;

@@ -79,16 +79,16 @@ impl Api {
             .collect()
     }
 
-    pub(super) async fn event(&self, reason: &str, part: &str) {
+    pub(super) async fn event(&self, reason: &str, part: &str) -> Event {
         self.wait(part, async |api| {
             let events = api.client.namespaced::<Event>("ns").list().await.unwrap();
             let is_it = |event: &&Event| {
                 event.reason.as_deref() == Some(reason)
                     && event.message.as_ref().is_some_and(|m| m.contains(part))
             };
-            events.iter().find(is_it).map(|_| ())
+            events.iter().find(is_it).cloned()
         })
-        .await;
+        .await
     }
 }
 
@@ -111,7 +111,9 @@ async fn a_lower_priority_pod_is_preempted() {
     assert_eq!(condition.reason.as_deref(), Some("PreemptionByScheduler"));
     assert_eq!(condition.observed_generation, generation);
     let uid = high.metadata.uid.unwrap();
-    api.event("Preempted", &format!("Preempted by pod {uid} on node n")).await;
+    let event = api.event("Preempted", &format!("Preempted by pod {uid} on node n")).await;
+    assert_eq!(event.action.as_deref(), Some("Preempting"));
+    assert_eq!(event.related.unwrap().name.as_deref(), Some("high"));
     api.wait("the nomination", async |api| {
         api.get_pod("high").await.status?.nominated_node_name.filter(|name| name == "n")
     })
