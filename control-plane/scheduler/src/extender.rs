@@ -19,6 +19,8 @@ use crate::{framework::SCORE_MAX, pod::Pod};
 
 /// Highest score that an extender gives.
 const EXTENDER_SCORE_MAX: i64 = 10;
+/// Largest magnitude of a score that is used unchanged. The weighted sums must not overflow.
+const SCORE_LIMIT: i64 = u16::MAX as i64;
 
 /// The HTTP transport to one extender.
 #[async_trait]
@@ -124,9 +126,9 @@ impl ExtenderCall {
             for one in response.as_array().into_iter().flatten() {
                 if let Some(total) = field(one, "Host").as_str().and_then(|node| verdict.scores.get_mut(node))
                 {
-                    // Do not clamp to the protocol's maximum of 10. Some extenders return scores up to 100,
-                    // which kube-scheduler accepts.
-                    let score = field(one, "Score").as_i64().unwrap_or(0).clamp(0, i64::from(u16::MAX));
+                    // Do not clamp to the protocol's range. Some extenders return penalties, or scores up to
+                    // 100, which kube-scheduler accepts.
+                    let score = field(one, "Score").as_i64().unwrap_or(0).clamp(-SCORE_LIMIT, SCORE_LIMIT);
                     *total += score * extender.weight * (SCORE_MAX / EXTENDER_SCORE_MAX);
                 }
             }

@@ -28,7 +28,7 @@ pub struct Options {
     pub profiles: Vec<Profile>,
     /// The plugins that profiles choose from. By default the built-in ones.
     pub registry: Registry,
-    /// The extenders, called in order for all profiles.
+    /// The extenders, called in order for all profiles. A configuration file puts the ignorable ones last.
     pub extenders: Vec<Arc<Extender>>,
     /// The backoff between a pod's scheduling attempts. It must have no jitter, because the queue is pure.
     pub backoff: retry::Policy,

@@ -5,7 +5,10 @@ mod event_handlers;
 mod gangs;
 mod schedule;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use api::{Reason, Status};
 use client::{
@@ -52,6 +55,9 @@ pub(crate) struct Work {
     gangs: Gangs,
     attempt: Option<Attempt>,
     extender_state: ExtenderState,
+    /// The UIDs of the pods that extenders rejected in their last cycle. An extender may depend on anything,
+    /// so every change requeues these pods.
+    rejected_by_extenders: HashSet<String>,
     /// The latest state of each pending pod, by UID.
     waiting: HashMap<String, Pod>,
     /// Maps pod keys to UIDs, because a deletion event carries only the key.
@@ -106,6 +112,7 @@ impl Work {
             gangs: Gangs::default(),
             attempt: None,
             extender_state: ExtenderState::No,
+            rejected_by_extenders: HashSet::new(),
             waiting: HashMap::new(),
             uids: HashMap::new(),
             pre_binds: HashMap::new(),
@@ -265,12 +272,20 @@ impl Work {
 
     /// Requeues the unschedulable pods that match the predicate.
     fn requeue(&mut self, should_requeue: impl Fn(&Pod) -> bool) {
+        self.requeue_rejected_by_extenders();
         let waiting = &self.waiting;
         self.queue.requeue_matching(Instant::now(), |uid| waiting.get(uid).is_some_and(&should_requeue));
     }
 
+    fn requeue_rejected_by_extenders(&mut self) {
+        if !self.rejected_by_extenders.is_empty() {
+            self.queue.requeue_matching(Instant::now(), |uid| self.rejected_by_extenders.contains(uid));
+        }
+    }
+
     /// Requeues the unschedulable pods whose placement depends on other pods.
     fn requeue_dependent_pods(&mut self) {
+        self.requeue_rejected_by_extenders();
         let profiles = &self.options.profiles;
         let must_spread = |pod: &Pod| {
             profiles.iter().any(|one| one.default_spread.can_refuse() && one.name == pod.scheduler)

@@ -148,6 +148,8 @@ fn options(file: File, registry: Registry, connect: Connect<'_>) -> Result<Optio
             options.profiles.iter_mut().for_each(|profile| profile.fit.ignored.push(ignored.name.clone()));
         }
     }
+    // Call the required extenders first, so that an ignorable one sees only the nodes that they accept.
+    options.extenders.sort_by_key(|one| one.ignorable);
     if options.extenders.iter().filter(|one| one.bind_verb.is_some()).count() > 1 {
         return Err("extenders: only one may have a bindVerb".to_owned());
     }

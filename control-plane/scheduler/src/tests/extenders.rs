@@ -29,6 +29,12 @@ impl Transport for FakeExtender {
                 json!({"nodes": request["Nodes"], "failedNodes": {"n": "no licence here"}})
             }
             "prioritize" => json!([{"Host": "best", "Score": 10}]),
+            "penalize" => json!([{"Host": "large", "Score": -10}]),
+            "annotated" => {
+                let nodes = request["Nodes"]["items"].as_array_mut().unwrap();
+                nodes.retain(|node| node["metadata"]["annotations"]["free"] == "yes");
+                json!({"Nodes": request["Nodes"]})
+            }
             "bind" => {
                 self.bound.lock().unwrap().push(request);
                 json!({"Error": ""})
@@ -100,4 +106,35 @@ async fn a_failed_binding_is_reported_unless_the_extender_may_be_ignored() {
     let (api, _) = start(json!({"bindVerb": "missing", "ignorable": true})).await;
     api.pod("p", json!({})).await;
     assert_eq!(api.bound("p").await, "n");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_negative_score_is_a_penalty() {
+    let (api, _) = start(json!({"prioritizeVerb": "penalize", "weight": 5})).await;
+    add_node(&api, "large", "64").await;
+    api.pod("p", json!({})).await;
+    assert_eq!(api.bound("p").await, "n");
+}
+
+#[test]
+fn ignorable_extenders_are_called_last() {
+    let extenders = json!([{"urlPrefix": "http://a", "ignorable": true}, {"urlPrefix": "http://b"}]);
+    let file = json!({"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "extenders": extenders});
+    let transport = Arc::new(FakeExtender::default());
+    let options =
+        configuration::read(&file.to_string(), crate::Registry::default(), &|_| Ok(transport.clone()));
+    assert_eq!(options.unwrap().extenders[0].name, "http://b");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_an_extender_rejected_is_retried_when_a_node_is_annotated() {
+    let (api, _) = start(json!({"filterVerb": "annotated"})).await;
+    api.pod("p", json!({})).await;
+    assert!(api.all_bound().await.is_empty());
+    api.client
+        .all::<Node>()
+        .merge("n", &json!({"metadata": {"annotations": {"free": "yes"}}}))
+        .await
+        .unwrap();
+    assert_eq!(api.all_bound().await, ["p"]);
 }

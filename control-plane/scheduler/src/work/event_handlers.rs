@@ -42,6 +42,7 @@ impl Work {
     }
 
     pub(crate) fn node_changed(&mut self, key: &ObjectKey) {
+        self.requeue_rejected_by_extenders();
         let needs_requeue = match self.caches.nodes.get(key) {
             Some(node) => {
                 let may_fit = self.cluster.put_node(&node);
@@ -194,6 +195,7 @@ impl Work {
         if pod.finished {
             return self.release(&pod.uid);
         }
+        self.requeue_rejected_by_extenders();
         let before = self.cluster.placed(&pod.uid).map(|known| Arc::clone(&known.requirements));
         self.cluster.place_shared(pod, &pod.node);
         let (before, now) = (before.as_deref(), &pod.requirements);
@@ -256,6 +258,7 @@ impl Work {
     }
 
     fn stop_waiting(&mut self, uid: &str) {
+        self.rejected_by_extenders.remove(uid);
         self.queue.remove(uid);
         if let Some(pod) = self.waiting.remove(uid) {
             self.set_nomination(&pod, None);

@@ -120,8 +120,13 @@ impl Work {
         let extenders =
             self.options.extenders.iter().filter(|one| one.filters_or_scores() && one.is_interested(&pod));
         let extenders: Vec<_> = extenders.cloned().collect();
+        self.rejected_by_extenders.remove(&pod.uid);
         let chosen = match extender_result {
-            Some(Ok(verdict)) => scheduler.choose_with(&pod, &mut self.cluster, &verdict),
+            Some(Ok(verdict)) => {
+                let chosen = scheduler.choose_with(&pod, &mut self.cluster, &verdict);
+                self.rejected_by_extenders.extend(chosen.is_err().then(|| pod.uid.clone()));
+                chosen
+            }
             Some(Err(why)) => Err(Unschedulable::failed(why)),
             None if extenders.is_empty() => scheduler.choose(&pod, &mut self.cluster),
             None => match scheduler.feasible(&pod, &mut self.cluster) {
@@ -130,6 +135,8 @@ impl Work {
                         .iter()
                         .filter_map(|slot| self.caches.nodes.by_name(&self.cluster.nodes[*slot].name));
                     self.extender_state = ExtenderState::InFlight(pod.uid.clone());
+                    // A change during the call may invalidate a rejection.
+                    self.rejected_by_extenders.insert(pod.uid.clone());
                     let client = self.client.clone();
                     round.extender_call =
                         Some(ExtenderCall { client, extenders, pod, nodes: nodes.collect() });
