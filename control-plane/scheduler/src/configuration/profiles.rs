@@ -1,6 +1,9 @@
 //! Parses `profiles[].plugins`, which enables plugins per extension point.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
@@ -12,8 +15,19 @@ use crate::{
 
 /// Extension points that are accepted but need no configuration, because each plugin prepares its own filter
 /// and score state.
-const OTHER_POINTS: [&str; 9] =
-    ["preEnqueue", "queueSort", "preFilter", "preScore", "reserve", "permit", "preBind", "bind", "postBind"];
+const OTHER_POINTS: [&str; 11] = [
+    "preEnqueue",
+    "queueSort",
+    "preFilter",
+    "preScore",
+    "reserve",
+    "permit",
+    "preBind",
+    "bind",
+    "postBind",
+    "placementGenerate",
+    "placementScore",
+];
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
@@ -97,7 +111,14 @@ pub(super) fn read(written: ProfileConfig, registry: &Registry) -> Result<Profil
             profile.weights.insert(name.to_owned(), configured);
         }
     }
+    if profile.name.is_empty() {
+        return Err("schedulerName is required".to_owned());
+    }
+    let mut configured = HashSet::new();
     for PluginConfig { name, args } in written.plugin_config {
+        if !configured.insert(name.clone()) {
+            return Err(format!("duplicate pluginConfig of {name}"));
+        }
         find_plugin(registry, &name)
             .and_then(|plugin| plugin.configure(args, &mut profile).map_err(|why| why.to_string()))
             .map_err(|why| format!("pluginConfig of {name}: {why}"))?;

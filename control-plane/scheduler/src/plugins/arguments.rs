@@ -114,6 +114,9 @@ fn parse_arguments<T: DeserializeOwned>(args: Value) -> Result<T, String> {
 fn fit(written: Fit, profile: &mut Profile) -> Result<(), String> {
     let Scoring { r#type, resources, requested_to_capacity_ratio: Ratio { shape } } =
         written.scoring_strategy;
+    if !shape.is_empty() && r#type.as_deref() != Some("RequestedToCapacityRatio") {
+        return Err("requestedToCapacityRatio requires the type RequestedToCapacityRatio".to_owned());
+    }
     profile.fit.strategy = match r#type.as_deref() {
         None | Some("LeastAllocated") => Strategy::LeastAllocated,
         Some("MostAllocated") => Strategy::MostAllocated,

@@ -59,8 +59,21 @@ fn profiles_spread_or_pack() {
 fn a_configuration_that_would_be_misunderstood_is_refused() {
     let tuned = "leaderElection:\n  leaderElect: false\npercentageOfNodesToScore: 50\nprofiles:\n- schedulerName: default-scheduler";
     assert_eq!(read(tuned).unwrap().profiles, [Profile::default()]);
+    assert_eq!(
+        profile(json!({"plugins": {"placementGenerate": {}, "placementScore": {}}})),
+        Profile::default()
+    );
     for (rest, part) in [
         ("profile: []", "unknown field `profile`"),
+        ("profiles: [{schedulerName: ''}]", "schedulerName is required"),
+        (
+            "profiles: [{pluginConfig: [{name: NodeAffinity}, {name: NodeAffinity}]}]",
+            "duplicate pluginConfig",
+        ),
+        (
+            "profiles: [{pluginConfig: [{name: NodeResourcesFit, args: {scoringStrategy: {requestedToCapacityRatio: {shape: [{score: 1}]}}}}]}]",
+            "requires the type",
+        ),
         ("profiles: [{}, {}]", "duplicate schedulerName \"default-scheduler\""),
         (
             "profiles: [{plugins: {score: {enabled: [{name: Trimaran}]}}}]",
