@@ -129,7 +129,7 @@ pub(crate) fn allocate<'a>(
 }
 
 /// Returns the pools accessible from a node. Those without binding conditions there come first.
-fn pools_of<'a>(node: &Node, devices: &'a Devices) -> Vec<&'a Pool> {
+pub(super) fn pools_of<'a>(node: &Node, devices: &'a Devices) -> Vec<&'a Pool> {
     let listed =
         |name: &str| devices.pools_of.get(name).into_iter().flatten().filter_map(|id| devices.pools.get(id));
     let reaches = |pool: &&Pool| (0..pool.len()).any(|at| pool.reach(at).includes(node));

@@ -15,6 +15,7 @@ mod capacity;
 pub(crate) mod extended;
 mod pool;
 pub(crate) mod request;
+mod totals;
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},

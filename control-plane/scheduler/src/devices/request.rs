@@ -21,7 +21,7 @@ use crate::limits::{POD_PATTERNS_COST_MAX, POD_SELECTORS_MAX, SELECTORS_MAX};
 pub(super) struct Selectors(RefCell<HashMap<String, Arc<Selector>>>);
 
 impl Selectors {
-    fn compile(&self, text: &str) -> Result<Arc<Selector>, String> {
+    pub(super) fn compile(&self, text: &str) -> Result<Arc<Selector>, String> {
         let mut compiled = self.0.borrow_mut();
         if let Some(known) = compiled.get(text) {
             return Ok(Arc::clone(known));

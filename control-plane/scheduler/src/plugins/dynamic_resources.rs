@@ -5,20 +5,21 @@
 use std::sync::Arc;
 
 use client::{ObjectKey, refs};
+use expressions::Budget;
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 
 use super::Reason;
 use crate::{
-    cluster::{Cluster, Node},
+    cluster::{Cluster, Node, Slot},
     devices::{
         Devices, Reservation, allocation,
         allocator::{self, Failure, MatchBudget},
         extended::ExtendedClaim,
         request::{CycleError, Requests},
     },
-    framework::{ClaimReservations, LastFilter, View},
-    limits::{SEARCH_STEPS_MAX, SEARCH_STEPS_MIN},
-    pod::{DeviceClaim, Pod},
+    framework::{ClaimReservations, LastFilter, Local, View},
+    limits::{SEARCH_STEPS_MAX, SEARCH_STEPS_MIN, SELECTOR_COST_MAX},
+    pod::{DeviceClaim, Pod, Requirements},
 };
 
 /// The plugin's name in kube-scheduler's configuration.
@@ -53,6 +54,41 @@ pub(super) fn reserve(pod: &Pod, view: &View<'_>, claims: &mut ClaimReservations
     let Some(devices) = plugin.and_then(|plugin| plugin.decide(view.node())) else { return false };
     claims.devices.extend(devices);
     true
+}
+
+/// Returns how much `plugin`'s score of each node changes if devices count as the extended resources that
+/// their classes provide. `scored` names the resources that the plugin scores. Allocations do not change a
+/// node's generation, so this part cannot be cached with the local score.
+pub(super) fn score_change<'a>(
+    plugin: &dyn Local,
+    scored: impl Iterator<Item = &'a String>,
+    pod: &Requirements,
+    feasible: &[Slot],
+    cluster: &Cluster,
+) -> Option<Vec<i64>> {
+    let requested: Vec<&String> = scored.filter(|name| pod.requests.extended.contains_key(*name)).collect();
+    if requested.is_empty() {
+        return None;
+    }
+    let mut budget = Budget::new(SELECTOR_COST_MAX);
+    let mut change = |node: &Node| {
+        let mut with_devices = None;
+        for &name in &requested {
+            let Some(class) = node.provider_of(name) else { continue };
+            let (used, all) = cluster.devices.totals(class, node, &mut budget)?;
+            let copy = with_devices.get_or_insert_with(|| Node {
+                allocatable: node.allocatable.clone(),
+                requested: node.requested.clone(),
+                scored: node.scored.clone(),
+                ..Node::default()
+            });
+            copy.allocatable.extended.insert(name.clone(), all);
+            copy.requested.extended.insert(name.clone(), used);
+            copy.scored.extended.insert(name.clone(), used);
+        }
+        Some(plugin.score(pod, &with_devices?)? - plugin.score(pod, node)?)
+    };
+    Some(feasible.iter().map(|slot| change(&cluster.nodes[*slot]).unwrap_or(0)).collect())
 }
 
 /// The DynamicResources filter state for one pod's ResourceClaims.

@@ -110,6 +110,7 @@ pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
             name: "NodeResourcesFit",
             weight: 1,
             local: |profile| Some(Box::new(profile.fit.clone())),
+            score: score_fit_of_devices,
             ..EMPTY
         },
         BuiltIn {
@@ -157,6 +158,7 @@ pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
             name: "NodeResourcesBalancedAllocation",
             weight: 1,
             local: |profile| Some(Box::new(profile.balance.clone())),
+            score: score_balance_of_devices,
             ..EMPTY
         },
         BuiltIn {
@@ -255,6 +257,31 @@ impl SchedulerPlugin for BuiltIn {
     fn binder(&self, _pod: &Pod) -> Option<Arc<dyn Binder>> {
         (self.binder)()
     }
+}
+
+fn score_fit_of_devices(
+    pod: &Requirements,
+    feasible: &[Slot],
+    cluster: &Cluster,
+    profile: &Profile,
+) -> Option<Vec<i64>> {
+    let scored = profile.fit.resources.iter().map(|(name, _)| name);
+    dynamic_resources::score_change(&profile.fit, scored, pod, feasible, cluster)
+}
+
+fn score_balance_of_devices(
+    pod: &Requirements,
+    feasible: &[Slot],
+    cluster: &Cluster,
+    profile: &Profile,
+) -> Option<Vec<i64>> {
+    dynamic_resources::score_change(
+        &profile.balance,
+        profile.balance.resources.iter(),
+        pod,
+        feasible,
+        cluster,
+    )
 }
 
 fn prepare_volume_limits(pod: &Requirements, cluster: &Cluster, _: &Profile) -> Option<Box<dyn Prepared>> {

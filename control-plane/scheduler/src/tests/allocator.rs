@@ -295,3 +295,22 @@ fn a_claim_without_requests_keeps_its_configuration() {
     let (_, found) = allocation(&mut two_nodes(), "c", devices).unwrap();
     assert_eq!(found.devices.unwrap().config.unwrap()[0].source, "FromClaim");
 }
+
+#[test]
+fn devices_are_scored_as_the_extended_resource_of_their_class() {
+    const GPU: &str = "deviceclass.resource.kubernetes.io/gpu";
+    for (strategy, expect) in [("MostAllocated", "b"), ("LeastAllocated", "a")] {
+        let mut cluster = two_nodes();
+        cluster.update_providers();
+        publish(&mut cluster, "t", "b", gpus(&[0; 4]));
+        assert_eq!(allocate(&mut cluster, "c", exactly(json!({}))), "b: r=d0");
+        publish(&mut cluster, "s", "a", gpus(&[0; 4]));
+        let args = json!({"scoringStrategy": {"type": strategy, "resources": [{"name": GPU}]}});
+        let profile =
+            super::profiles::profile(json!({"pluginConfig": [{"name": "NodeResourcesFit", "args": args}]}));
+        let incoming =
+            pod("p", json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {GPU: "1"}}}]}}));
+        let slot = Scheduler::new(profile).choose(&incoming, &mut cluster).unwrap();
+        assert_eq!(cluster.nodes[slot].name, expect, "{strategy}");
+    }
+}
