@@ -379,6 +379,13 @@ impl Scheduler {
         self.clock
     }
 
+    /// Whether the pod passes the filters that depend only on the node itself.
+    pub(crate) fn fits_locally(&self, pod: &Requirements, node: &Node) -> bool {
+        let mut reasons = Vec::new();
+        filter_locally(&self.locals, pod, node, &mut reasons);
+        reasons.is_empty()
+    }
+
     /// Filters a node in its simulated state, bypassing the result cache.
     pub(crate) fn refusals(&self, trial: &Trial<'_>) -> Vec<Reason> {
         let mut reasons = Vec::new();

@@ -5,6 +5,9 @@ use std::time::Duration;
 /// Maximum time spent on consecutive scheduling cycles before yielding to process API changes and renew
 /// leadership.
 pub const ROUND_MAX: Duration = Duration::from_millis(100);
+/// Maximum number of pods in backoff that are checked against a node whose capacity was freed. It is enough
+/// to fill a node of the default size.
+pub(crate) const EARLY_RETRIES_MAX: usize = 128;
 /// Maximum `Insufficient` reasons per node and pod. Reasons are cached for each node, and a pod can request
 /// thousands of resources.
 pub const INSUFFICIENT_REASONS_MAX: usize = 16;

@@ -156,6 +156,15 @@ impl Queue {
         }
     }
 
+    /// Iterates over the pods that are backing off after finding no node, each with its rank in the active
+    /// queue. A backoff after an error protects the API server, so those pods are left out.
+    pub fn backing_off(&self) -> impl Iterator<Item = ((i64, u64), &str)> {
+        let is_waiting =
+            |pod: &QueuedPod| matches!(pod.place, SubQueue::BackingOff { .. }) && pod.errors == 0;
+        let all = self.waiting.iter().filter(move |(_, pod)| is_waiting(pod));
+        all.map(|(uid, pod)| ((!pod.priority, pod.order), uid.as_str()))
+    }
+
     /// Returns the time of the pod's first attempt, recording `now` on the first call.
     pub fn since(&mut self, uid: &str, now: Instant) -> Instant {
         self.waiting.get_mut(uid).map_or(now, |waiting| *waiting.since.get_or_insert(now))

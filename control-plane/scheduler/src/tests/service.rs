@@ -197,6 +197,19 @@ async fn resizing_a_pod_down_requeues_pending_pods() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn freed_capacity_ends_the_backoff() {
+    let backoff = retry::Policy::exact(Duration::from_secs(200), Duration::from_secs(200));
+    let api = Api::start_with(Options { backoff, ..Options::default() }).await;
+    api.pod("first", json!({})).await;
+    api.bound("first").await;
+    api.pod("second", json!({})).await;
+    assert_eq!(api.all_bound().await, ["first"]);
+    let finished = json!({"status": {"phase": "Succeeded"}});
+    api.client.namespaced::<Pod>("ns").merge_status("first", &finished).await.unwrap();
+    assert_eq!(api.all_bound().await, ["first", "second"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn many_unschedulable_pods_get_their_condition_promptly() {
     let api = Api::start().await;
     let names: Vec<String> = (0..200).map(|at| format!("p{at}")).collect();

@@ -11,7 +11,13 @@ use k8s_openapi::{api::core::v1::Pod as KubePod, apimachinery::pkg::apis::meta::
 use tokio::time::Instant;
 
 use super::Work;
-use crate::{bind::AssumedPod, cluster::Slot, pod::Pod, storage::Decision};
+use crate::{
+    bind::AssumedPod,
+    cluster::{Node, Slot},
+    limits::EARLY_RETRIES_MAX,
+    pod::Pod,
+    storage::Decision,
+};
 
 impl Work {
     /// Loads the initial state from all informers.
@@ -65,6 +71,38 @@ impl Work {
         };
         if needs_requeue {
             self.queue.requeue(Instant::now());
+            self.offer_capacity(&key.name);
+        }
+    }
+
+    /// Ends the backoff of the first pods that fit the node's free capacity. kube-scheduler retries all pods
+    /// early if it is idle, which would cost one cycle per pending pod for every pod that terminates.
+    fn offer_capacity(&mut self, node: &str) {
+        let Some(node) = self.cluster.slot_of(node).map(|slot| &self.cluster.nodes[slot]) else { return };
+        let mut candidates: Vec<_> = self.queue.backing_off().collect();
+        if candidates.len() > EARLY_RETRIES_MAX {
+            candidates.select_nth_unstable(EARLY_RETRIES_MAX);
+            candidates.truncate(EARLY_RETRIES_MAX);
+        }
+        candidates.sort_unstable();
+        let (mut filled, mut chosen) = (None::<Node>, Vec::new());
+        for pod in candidates.into_iter().filter_map(|(_, uid)| self.waiting.get(uid)) {
+            let scheduler = &self.schedulers[&pod.scheduler];
+            let fits = || scheduler.fits_locally(&pod.requirements, filled.as_ref().unwrap_or(node));
+            if isolated("running a Filter plugin", fits) == Some(true) {
+                filled.get_or_insert_with(|| node.clone()).place(Arc::new(pod.clone()));
+                chosen.push(pod.uid.clone());
+            }
+        }
+        chosen.iter().for_each(|uid| self.queue.end_wait(uid));
+    }
+
+    /// Releases the resources of a pod that has finished or is gone, and offers them to pending pods.
+    fn vacate(&mut self, uid: &str) {
+        let node = self.cluster.placed(uid).map(|pod| pod.node.clone());
+        self.release(uid);
+        if let Some(node) = node {
+            self.offer_capacity(&node);
         }
     }
 
@@ -193,7 +231,7 @@ impl Work {
     fn is_placed(&mut self, pod: &Arc<Pod>) {
         self.stop_waiting(&pod.uid);
         if pod.finished {
-            return self.release(&pod.uid);
+            return self.vacate(&pod.uid);
         }
         self.requeue_rejected_by_extenders();
         let before = self.cluster.placed(&pod.uid).map(|known| Arc::clone(&known.requirements));
@@ -202,6 +240,7 @@ impl Work {
         if before.is_some_and(|before| before.requests.exceeds(&now.requests)) {
             // The pod was resized down, which frees resources for pending pods.
             self.queue.requeue(Instant::now());
+            self.offer_capacity(&pod.node);
         } else if before
             .is_none_or(|before| before.labels != now.labels || before.terminating != now.terminating)
         {
@@ -254,7 +293,7 @@ impl Work {
     fn forget(&mut self, uid: &str) {
         self.gangs.remove(uid);
         self.stop_waiting(uid);
-        self.release(uid);
+        self.vacate(uid);
     }
 
     fn stop_waiting(&mut self, uid: &str) {
