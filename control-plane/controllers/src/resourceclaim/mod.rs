@@ -14,6 +14,8 @@ use crate::{Options, catalog::READ, pods::Pod};
 
 /// Index of pods by the ResourceClaims that they use.
 const BY_RESOURCE_CLAIM: &str = "resource-claim";
+/// Index of pods by the ResourceClaimTemplates that they reference.
+const BY_TEMPLATE: &str = "resource-claim-template";
 
 pub(crate) fn permissions() -> Permissions {
     Permissions::new()
@@ -30,7 +32,13 @@ pub(crate) fn start(context: &Context, _: &Options) {
         (context.informers.get(), context.informers.get());
     pods.add_index(BY_RESOURCE_CLAIM, |pod| used_by(pod).iter().map(ObjectKey::to_string).collect());
 
-    let users = pods.clone();
+    pods.add_index(BY_TEMPLATE, |pod| {
+        let names =
+            plan::pod_claims(pod).iter().filter_map(|one| one.resource_claim_template_name.as_deref());
+        names.map(|name| ObjectKey::new(refs::namespace(pod), name).to_string()).collect()
+    });
+
+    let (users, template_users) = (pods.clone(), pods.clone());
     let for_pods = apply::ForPods {
         client: context.client.clone(),
         recorder: context.recorder("resource_claim"),
@@ -47,6 +55,10 @@ pub(crate) fn start(context: &Context, _: &Options) {
         .watches(&claims, move |change| {
             let users = users.by_index(BY_RESOURCE_CLAIM, &change.key().to_string());
             users.iter().map(|pod| ObjectKey::of(&pod.metadata)).chain(change.owners::<Pod>()).collect()
+        })
+        .watches(&for_pods.templates, move |change| {
+            let users = template_users.by_index(BY_TEMPLATE, &change.key().to_string());
+            users.iter().map(|pod| ObjectKey::of(&pod.metadata)).collect()
         })
         .run(for_pods);
 

@@ -42,7 +42,11 @@ async fn a_pod_gets_one_templated_claim_that_is_deleted_on_termination() {
     pod(&cluster, "p", json!({"name": "gpu", "resourceClaimTemplateName": "t"})).await;
     cluster.wait("the complaint", async |c| c.messages("FailedResourceClaimCreation").await.pop()).await;
     let template = json!({"metadata": {"name": "t", "namespace": "ns"}, "spec": {"metadata": {"labels": {"a": "b"}}, "spec": {}}});
+    // Let the backoff grow, so that only the template's creation can trigger a prompt retry.
+    tokio::time::sleep(std::time::Duration::from_secs(25)).await;
     cluster.create::<ResourceClaimTemplate>(template).await;
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    assert_eq!(cluster.api::<ResourceClaim>().list().await.unwrap().len(), 1);
     let name = cluster
         .wait("the name of the claim", async |c| {
             c.api::<Pod>().get("p").await.unwrap().status?.resource_claim_statuses?.pop()?.resource_claim_name
