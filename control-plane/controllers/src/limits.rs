@@ -173,6 +173,8 @@ pub const QUOTA_SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 pub const POD_CERTIFICATE_REQUEST_AGE_MAX: Duration = Duration::from_secs(15 * 60);
 /// Interval between DeviceTaintRule status updates while pods await eviction.
 pub const TAINT_RULE_STATUS_PERIOD: Duration = Duration::from_secs(10);
+/// How often an unbound pod that holds a tainted device is checked. It is evicted once it is bound.
+pub(crate) const TAINTED_BINDING_RECHECK: Duration = Duration::from_secs(2);
 /// Maximum concurrent storage version migrations.
 pub const MIGRATIONS_MAX: usize = 2;
 /// List page size for a migration. Only metadata is read.

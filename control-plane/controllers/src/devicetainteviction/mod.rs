@@ -20,6 +20,7 @@ use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim, ResourceSli
 use crate::{
     Options,
     catalog::READ,
+    limits,
     pods::{self, Pod},
 };
 
@@ -104,12 +105,17 @@ impl Reconcile for Controller {
             Some(_) => {}
         }
         let consumers = claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten());
-        let mut result = Ok(After::Change);
+        let (mut result, mut next) = (Ok(()), After::Change);
         for consumer in consumers.filter(|consumer| consumer.resource == "pods") {
             // Read the pod from the API server, because the cache may lack a pod that the ResourceClaim
             // already references. Evictions are rare, so the extra request is cheap.
             let pod = self.client.namespaced::<Pod>(&key.namespace).get_opt(&consumer.name).await?;
             if let Some(pod) = pod.filter(|pod| refs::uid(pod) == consumer.uid && pods::is_active(pod)) {
+                // A pod that is not bound yet may still get other devices.
+                if pods::node_name(&pod).is_empty() {
+                    next = After::Delay(limits::TAINTED_BINDING_RECHECK);
+                    continue;
+                }
                 if let Err(error) = self.evict(&pod).await {
                     result = Err(error);
                     continue;
@@ -119,7 +125,7 @@ impl Reconcile for Controller {
                 }
             }
         }
-        result
+        result.map(|()| next)
     }
 }
 

@@ -142,7 +142,8 @@ impl Reporter {
             let namespace = refs::namespace(&*claim);
             for consumer in claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten()) {
                 let pod = self.pods.find(namespace, &consumer.name);
-                if pod.is_some_and(|pod| refs::uid(&*pod) == consumer.uid && pods::is_active(&pod)) {
+                let pod = pod.filter(|pod| pods::is_active(pod) && !pods::node_name(pod).is_empty());
+                if pod.is_some_and(|pod| refs::uid(&*pod) == consumer.uid) {
                     impact.pods.insert((namespace.to_owned(), consumer.name.clone()));
                 }
             }

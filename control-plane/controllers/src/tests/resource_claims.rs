@@ -116,6 +116,23 @@ async fn taint_rule_reports_a_dry_run_and_then_evicts() {
     assert!(client::refs::is_terminating(&cluster.pods().await[0]));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_pod_with_a_tainted_device_is_evicted_only_after_it_is_bound() {
+    let cluster = with_consumers(&[]).await;
+    let claims = json!([{"name": "gpu", "resourceClaimName": "c"}]);
+    cluster.add::<Pod>("p", json!({"containers": [{"name": "c"}], "resourceClaims": claims})).await;
+    let uid = cluster.api::<Pod>().get("p").await.unwrap().metadata.uid;
+    let consumers = json!({"reservedFor": [{"resource": "pods", "name": "p", "uid": uid}]});
+    cluster.merge_status::<ResourceClaim>("ns", "c", consumers).await;
+    let spec = json!({"deviceSelector": {}, "taint": {"key": "hot", "effect": "NoExecute"}});
+    cluster.create::<DeviceTaintRule>(json!({"metadata": {"name": "all"}, "spec": spec})).await;
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    assert!(!client::refs::is_terminating(&cluster.pods().await[0]));
+    cluster.create::<Node>(json!({"metadata": {"name": "n"}})).await;
+    cluster.api::<Pod>().merge("p", &json!({"spec": {"nodeName": "n"}})).await.unwrap();
+    cluster.wait("the eviction", async |c| c.messages("DeviceTaintManagerEviction").await.pop()).await;
+}
+
 /// Starts a cluster in which these pods use the allocated claim `c`.
 async fn with_consumers(pods: &[&str]) -> Cluster {
     let cluster = Cluster::start().await;
