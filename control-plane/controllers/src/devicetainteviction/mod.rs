@@ -6,16 +6,20 @@
 mod plan;
 mod status;
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Permissions, clock,
     driver::{After, Reconcile, after},
-    events::Recorder,
+    events::{EventType, Recorder},
     refs,
 };
-use k8s_openapi::api::resource::v1::{DeviceTaintRule, ResourceClaim, ResourceSlice};
+use k8s_openapi::api::{
+    core::v1::ObjectReference,
+    resource::v1::{DeviceTaintRule, ResourceClaim, ResourceClaimConsumerReference, ResourceSlice},
+};
+use parking_lot::Mutex;
 
 use crate::{
     Options,
@@ -34,6 +38,8 @@ struct Controller {
     slices: Informer<ResourceSlice>,
     rules: Informer<DeviceTaintRule>,
     evictions: Arc<status::Evictions>,
+    /// The claims whose pods will be evicted when a toleration expires.
+    pending: Mutex<HashSet<ObjectKey>>,
 }
 
 pub(crate) fn permissions() -> Permissions {
@@ -54,6 +60,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         // seeing a rule late only delays an eviction.
         rules: context.informers.separate().get::<DeviceTaintRule>().usually_absent(),
         evictions: Arc::default(),
+        pending: Mutex::default(),
     };
     controller.claims.add_index(BY_POOL, pools_of);
     controller.slices.add_index(BY_POOL, |slice| vec![pool_of(slice)]);
@@ -93,20 +100,30 @@ impl Reconcile for Controller {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
+        let was_pending = self.pending.lock().remove(key);
         let Some(claim) = self.claims.get(key) else { return Ok(After::Change) };
+        let consumers = claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten());
+        let consumers = consumers.filter(|consumer| consumer.resource == "pods");
         let slices: Vec<_> =
             pools_of(&claim).iter().flat_map(|pool| self.slices.by_index(BY_POOL, pool)).collect();
         let rules = self.rules.list().into_iter().filter(|rule| plan::evicts(rule));
         let rules: Vec<_> =
             rules.filter_map(|rule| Some((plan::rule_deadline(&claim, &rule)?, rule))).collect();
         match rules.iter().map(|(at, _)| *at).chain(plan::deadline(&claim, &slices)).min() {
-            None => return Ok(After::Change),
-            Some(at) if at > clock::now() => return Ok(after(at)),
+            None => {
+                if was_pending {
+                    consumers.for_each(|consumer| self.report_cancellation(&key.namespace, consumer));
+                }
+                return Ok(After::Change);
+            }
+            Some(at) if at > clock::now() => {
+                self.pending.lock().insert(key.clone());
+                return Ok(after(at));
+            }
             Some(_) => {}
         }
-        let consumers = claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten());
         let (mut result, mut next) = (Ok(()), After::Change);
-        for consumer in consumers.filter(|consumer| consumer.resource == "pods") {
+        for consumer in consumers {
             // Read the pod from the API server, because the cache may lack a pod that the ResourceClaim
             // already references. Evictions are rare, so the extra request is cheap.
             let pod = self.client.namespaced::<Pod>(&key.namespace).get_opt(&consumer.name).await?;
@@ -130,6 +147,18 @@ impl Reconcile for Controller {
 }
 
 impl Controller {
+    fn report_cancellation(&self, namespace: &str, pod: &ResourceClaimConsumerReference) {
+        let about = ObjectReference {
+            api_version: Some("v1".to_owned()),
+            kind: Some("Pod".to_owned()),
+            namespace: Some(namespace.to_owned()),
+            name: Some(pod.name.clone()),
+            uid: Some(pod.uid.clone()),
+            ..ObjectReference::default()
+        };
+        self.recorder.event(&about, EventType::Normal, "DeviceTaintManagerEviction", "Cancelling deletion");
+    }
+
     async fn evict(&self, pod: &Pod) -> Result<(), Error> {
         // The condition lets the pod's owner distinguish eviction from pod failure.
         let message = "Device Taint manager: deleting due to NoExecute taint";

@@ -17,7 +17,7 @@ use k8s_openapi::{
 };
 use parking_lot::Mutex;
 
-use super::{Controller, plan};
+use super::{BY_POOL, Controller, plan, pool_of};
 use crate::{
     limits,
     pods::{self, Pod},
@@ -128,6 +128,10 @@ impl Reporter {
         if !plan::evicts(rule) {
             for slice in self.slices.list() {
                 let spec = &slice.spec;
+                let pool = self.slices.by_index(BY_POOL, &pool_of(&slice));
+                if pool.iter().any(|other| other.spec.pool.generation > spec.pool.generation) {
+                    continue;
+                }
                 let selected = spec.devices.iter().flatten().filter(|one| {
                     client::taints::selects_device(rule, &spec.driver, &spec.pool.name, &one.name)
                 });

@@ -92,6 +92,14 @@ async fn tainting_a_device_evicts_its_pod() {
 #[tokio::test(start_paused = true)]
 async fn taint_rule_reports_a_dry_run_and_then_evicts() {
     let cluster = with_consumers(&["p"]).await;
+    for generation in [1, 2] {
+        let pool = json!({"name": "n", "generation": generation, "resourceSliceCount": 1});
+        let spec = json!({"driver": "gpu.io", "pool": pool, "devices": [{"name": "d"}]});
+        cluster
+            .create::<ResourceSlice>(json!({"metadata": {"name": format!("s{generation}")}, "spec": spec}))
+            .await;
+    }
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     for (name, device, effect) in [("other", "e", "NoExecute"), ("this", "d", "None")] {
         let spec = json!({"deviceSelector": {"device": device}, "taint": {"key": "hot", "effect": effect}});
         cluster.create::<DeviceTaintRule>(json!({"metadata": {"name": name}, "spec": spec})).await;
@@ -107,7 +115,7 @@ async fn taint_rule_reports_a_dry_run_and_then_evicts() {
     assert!(
         wait_for_status("this", "NoEffect")
             .await
-            .contains("1 allocated device selected. 1 pod would be evicted")
+            .contains("1 published device selected. 1 allocated device selected. 1 pod would be evicted")
     );
     assert!(!client::refs::is_terminating(&cluster.pods().await[0]));
     let evict = json!({"spec": {"taint": {"effect": "NoExecute"}}});
@@ -131,6 +139,19 @@ async fn a_pod_with_a_tainted_device_is_evicted_only_after_it_is_bound() {
     cluster.create::<Node>(json!({"metadata": {"name": "n"}})).await;
     cluster.api::<Pod>().merge("p", &json!({"spec": {"nodeName": "n"}})).await.unwrap();
     cluster.wait("the eviction", async |c| c.messages("DeviceTaintManagerEviction").await.pop()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn removing_a_taint_reports_that_the_eviction_is_canceled() {
+    let cluster = with_consumers(&["p"]).await;
+    let later = client::clock::whole_seconds(client::clock::now() + jiff::SignedDuration::from_hours(1));
+    let taint = json!({"key": "hot", "effect": "NoExecute", "timeAdded": later});
+    let spec = json!({"deviceSelector": {}, "taint": taint});
+    cluster.create::<DeviceTaintRule>(json!({"metadata": {"name": "all"}, "spec": spec})).await;
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    cluster.client.all::<DeviceTaintRule>().delete("all").await.unwrap();
+    let reported = async |c: &Cluster| c.messages("DeviceTaintManagerEviction").await.pop();
+    assert_eq!(cluster.wait("the event", reported).await, "Cancelling deletion");
 }
 
 /// Starts a cluster in which these pods use the allocated claim `c`.
