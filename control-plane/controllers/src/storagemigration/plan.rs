@@ -52,7 +52,7 @@ pub(super) fn token_after_expiry(refusal: &Status) -> Option<String> {
 /// Returns the migration with the conditions for `state`, preserving unrelated conditions.
 pub(super) fn in_state(migration: &Migration, state: &State, now: &Time) -> Migration {
     let (kind, reason, message) = match state {
-        State::Running => ("Running", "StorageVersionMigrationInProgress", ""),
+        State::Running => ("Running", "MigrationRunning", ""),
         State::Succeeded => ("Succeeded", "StorageVersionMigrationSucceeded", ""),
         State::Failed(why) => (
             "Failed",
@@ -72,7 +72,8 @@ pub(super) fn in_state(migration: &Migration, state: &State, now: &Time) -> Migr
     let conditions = migration.status.get_or_insert_default().conditions.get_or_insert_default();
     conditions.retain(|one| one.type_ != kind && one.type_ != "Running");
     if *state != State::Running {
-        conditions.push(condition("Running", "False", ""));
+        conditions
+            .push(Condition { reason: "MigrationCompleted".to_owned(), ..condition("Running", "False", "") });
     }
     conditions.push(condition(kind, "True", message));
     migration
@@ -90,6 +91,16 @@ mod tests {
         assert_eq!(done_after(10, None), 10);
         assert_eq!(done_after(10, Some(&definition("10"))), 10);
         assert_eq!(done_after(10, Some(&definition("11"))), u64::MAX);
+    }
+
+    #[test]
+    fn the_running_condition_has_its_own_reasons() {
+        for (state, reason) in
+            [(State::Running, "MigrationRunning"), (State::Succeeded, "MigrationCompleted")]
+        {
+            let migration = in_state(&Migration::default(), &state, &Time(jiff::Timestamp::UNIX_EPOCH));
+            assert_eq!(migration.status.unwrap().conditions.unwrap()[0].reason, reason);
+        }
     }
 
     #[test]
