@@ -25,6 +25,9 @@ pub const ORGANIZATION: u8 = 10;
 /// organizational unit and postal code. As in upstream's signer, unrecognized attributes are dropped.
 const DESCRIPTIONS: [u8; 7] = [5, 6, 7, 8, 9, 11, 17];
 
+/// The OID of the subject attribute that holds the user's UID.
+const UID: &str = "1.3.6.1.4.1.57683.2";
+
 /// The subject of a certificate or signing request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
@@ -155,6 +158,19 @@ impl SigningRequest {
             }
         }
         Ok(Self { subject: Subject::read(&info.subject)?, public_key: info.subject_pki.raw.to_vec(), names })
+    }
+}
+
+/// Returns the user's UID from the subject of a DER certificate, or an empty string if it has none. The signer
+/// never copies a UID from a request.
+pub fn subject_uid(der: &[u8]) -> Result<String, Invalid> {
+    let (_, certificate) = X509Certificate::from_der(der).map_err(|why| Invalid(why.to_string()))?;
+    let uids = certificate.subject().iter_attributes().filter(|one| one.attr_type().to_id_string() == UID);
+    let uids: Vec<String> = uids.map(|one| decode(one).unwrap_or_default()).collect();
+    match uids.as_slice() {
+        [] => Ok(String::new()),
+        [uid] if !uid.is_empty() => Ok(uid.clone()),
+        _ => Err(Invalid("the subject must have at most one UID, a non-empty string".to_owned())),
     }
 }
 

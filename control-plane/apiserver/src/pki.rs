@@ -403,7 +403,8 @@ pub(crate) mod tests {
     fn a_client_certificate_names_its_user_and_groups() {
         let issued = Authority::create("test").unwrap().issue_client("ann", &["dev", "ops"]).unwrap();
         let read = api::certificates::Certificate::read_pem(issued.certificate.as_bytes()).unwrap();
-        let requester = crate::authn::x509::identity(&read.subject).unwrap();
+        let der = api::pem::certificates(issued.certificate.as_bytes()).next().unwrap();
+        let requester = crate::authn::x509::identity(&der, &read.subject).unwrap().unwrap();
         assert_eq!(
             (requester.caller.user.as_str(), &requester.caller.groups[..2]),
             ("ann", &["dev".to_owned(), "ops".to_owned()][..])

@@ -44,6 +44,8 @@ pub const AUTHENTICATED: &str = "system:authenticated";
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// The user name for requests without credentials.
 pub const ANONYMOUS: &str = "system:anonymous";
+/// The user `extra` key that identifies the certificate or token.
+const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 /// The group with unrestricted access.
 pub const MASTERS: &str = "system:masters";
 

@@ -176,8 +176,9 @@ impl Settings {
         if self.verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).is_err() {
             return (Peer::Untrusted, None);
         }
-        match Certificate::read(leaf) {
-            Ok(read) => (self.identify_peer(x509::identity(&read.subject), leaf, intermediates), Some(read)),
+        let read = Certificate::read(leaf).and_then(|read| Ok((x509::identity(leaf, &read.subject)?, read)));
+        match read {
+            Ok((named, read)) => (self.identify_peer(named, leaf, intermediates), Some(read)),
             Err(_) => (Peer::Ambiguous, None),
         }
     }

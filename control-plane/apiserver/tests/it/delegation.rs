@@ -155,11 +155,11 @@ async fn an_authorization_webhook_allows_denies_or_leaves_it_to_the_next() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, requests) = authorized_by_webhook(dir.path(), "NoOpinion").await;
     for (user, code) in [("kim", 200), ("ann", 403), ("system:node:n", 200), ("system:node:denied", 403)] {
-        assert_eq!(
-            [lists_services(&cluster, user).await, lists_services(&cluster, user).await],
-            [code; 2],
-            "{user}"
-        );
+        // A review names the certificate, so only requests with the same one share a response.
+        let mut client = cluster.as_user(user, &["system:nodes"]).await;
+        for _ in 0..2 {
+            assert_eq!(client.get("/api/v1/services").await.code, code, "{user}");
+        }
     }
     assert_eq!(
         cluster.as_user("kim", &[]).await.get("/metrics").await.code,

@@ -13,10 +13,7 @@ use super::{
     Claims,
     config::{ClaimMappings, ClaimRule, Source, UserRule},
 };
-use crate::authn::Identity;
-
-/// The user `extra` key that holds the token's ID.
-const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
+use crate::authn::{CREDENTIAL_ID, Identity};
 
 /// The source of a mapped value.
 enum From {
