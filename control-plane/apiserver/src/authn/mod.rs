@@ -36,7 +36,7 @@ use self::{
         usage::{Annotations, Usage},
     },
 };
-use crate::deadline::retry_later;
+use crate::{deadline::retry_later, websocket};
 
 /// The group of all authenticated users.
 pub const AUTHENTICATED: &str = "system:authenticated";
@@ -100,7 +100,7 @@ impl Identity {
 
     /// Adds the `system:authenticated` group, unless the user is anonymous.
     pub fn authenticated(mut self) -> Self {
-        if !self.is_in(AUTHENTICATED) && !self.is_in(UNAUTHENTICATED) {
+        if !self.is_anonymous() && !self.is_in(AUTHENTICATED) && !self.is_in(UNAUTHENTICATED) {
             self.caller.groups.push(AUTHENTICATED.into());
         }
         self
@@ -388,27 +388,38 @@ pub fn unauthorized() -> Status {
     Status::failure(Reason::Unauthorized, "Unauthorized")
 }
 
-/// The bearer token of a request, if it has one.
+/// The bearer token of a request, if it has one. As upstream, other `Authorization` headers are ignored.
 pub fn bearer(headers: &HeaderMap) -> Result<Option<String>, Status> {
-    if let Some(value) = headers.get(header::AUTHORIZATION) {
-        let text = value.to_str().map_err(|_| unauthorized())?.trim();
-        let (scheme, token) = text.split_once(' ').unwrap_or((text, ""));
-        if !scheme.eq_ignore_ascii_case("bearer") || token.trim().is_empty() {
-            return Err(unauthorized());
+    let value = headers.get(header::AUTHORIZATION).map(|value| String::from_utf8_lossy(value.as_bytes()));
+    let mut words = value.as_deref().unwrap_or_default().trim().split(' ');
+    match (words.next(), words.next()) {
+        (Some(scheme), Some(token)) if scheme.eq_ignore_ascii_case("bearer") && !token.is_empty() => {
+            Ok(Some(token.to_owned()))
         }
-        return Ok(Some(token.trim().to_owned()));
+        _ => websocket_bearer(headers),
     }
-    Ok(websocket_bearer(headers))
 }
 
 /// Extracts the bearer token from the `Sec-WebSocket-Protocol` header. Kubernetes defines this mechanism for
-/// browsers, which cannot set an `Authorization` header on WebSocket requests.
-fn websocket_bearer(headers: &HeaderMap) -> Option<String> {
+/// browsers, which cannot set an `Authorization` header on WebSocket requests. The client must offer another
+/// subprotocol for the server to select.
+fn websocket_bearer(headers: &HeaderMap) -> Result<Option<String>, Status> {
     use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-    const PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
-    let offered = headers.get(header::SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
-    let encoded = offered.split(',').find_map(|p| p.trim().strip_prefix(PREFIX))?;
-    String::from_utf8(URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()
+    if !websocket::is_wanted(headers) {
+        return Ok(None);
+    }
+    let values =
+        headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).iter().filter_map(|value| value.to_str().ok());
+    let offered: Vec<&str> = values.flat_map(|value| value.split(',')).map(str::trim).collect();
+    let tokens: Vec<&str> = offered.iter().filter_map(|one| one.strip_prefix(websocket::BEARER)).collect();
+    match tokens.as_slice() {
+        [] | [""] => Ok(None),
+        [encoded] if offered.len() > 1 => {
+            let token = URL_SAFE_NO_PAD.decode(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+            token.map(Some).ok_or_else(unauthorized)
+        }
+        _ => Err(unauthorized()),
+    }
 }
 
 #[cfg(test)]
@@ -435,9 +446,39 @@ mod tests {
     fn only_bearer_credentials_are_accepted() {
         let mut headers = HeaderMap::new();
         assert_eq!(bearer(&headers).unwrap(), None);
-        headers.insert("authorization", "Bearer  abc ".parse().unwrap());
-        assert_eq!(bearer(&headers).unwrap().as_deref(), Some("abc"));
-        headers.insert("authorization", "Basic YTpi".parse().unwrap());
-        assert_eq!(bearer(&headers).unwrap_err().code, 401);
+        for (value, expected) in [
+            ("bearer abc ", Some("abc")),
+            ("Bearer abc d", Some("abc")),
+            ("Bearer  abc", None),
+            ("Basic YTpi", None),
+        ] {
+            headers.insert("authorization", value.parse().unwrap());
+            assert_eq!(bearer(&headers).unwrap().as_deref(), expected, "{value}");
+        }
+    }
+
+    #[test]
+    fn a_websocket_carries_one_token_beside_another_subprotocol() {
+        let token = format!("{}YWJj", websocket::BEARER);
+        let token = token.as_str();
+        for (upgrade, offered, expected) in [
+            ("websocket", vec!["v5.channel.k8s.io", token], Ok(Some("abc".to_owned()))),
+            ("SPDY/3.1", vec!["v5.channel.k8s.io", token], Ok(None)),
+            ("websocket", vec![token], Err(401)),
+            ("websocket", vec!["v5.channel.k8s.io", token, token], Err(401)),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert("connection", "Upgrade".parse().unwrap());
+            headers.insert("upgrade", upgrade.parse().unwrap());
+            for one in &offered {
+                headers.append("sec-websocket-protocol", one.parse().unwrap());
+            }
+            assert_eq!(bearer(&headers).map_err(|status| status.code), expected, "{offered:?}");
+        }
+    }
+
+    #[test]
+    fn the_anonymous_user_is_never_in_the_authenticated_group() {
+        assert!(!Identity::new(ANONYMOUS, &[]).is_in(AUTHENTICATED));
     }
 }
