@@ -195,6 +195,11 @@ impl Authenticator {
         Ok(Self { headers, webhook, ..self })
     }
 
+    /// Removes the headers in which a front proxy passes the user, so that no backend receives them.
+    pub(crate) fn remove_proxy_headers(&self, headers: &mut HeaderMap) {
+        self.headers.remove(headers);
+    }
+
     /// Replaces the set of trusted external JWT issuers.
     pub fn trust(&self, issuers: jwt::Issuers) {
         self.others.store(Arc::new(issuers));

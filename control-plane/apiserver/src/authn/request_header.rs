@@ -34,6 +34,16 @@ impl Names {
         })
     }
 
+    /// Removes all headers that have one of these names.
+    pub(super) fn remove(&self, headers: &mut HeaderMap) {
+        let is_listed = |name: &&HeaderName| {
+            [&self.user, &self.uid, &self.groups].iter().any(|names| names.contains(*name))
+                || self.extra_prefixes.iter().any(|prefix| name.as_str().starts_with(prefix.as_str()))
+        };
+        let listed: Vec<HeaderName> = headers.keys().filter(is_listed).cloned().collect();
+        listed.iter().for_each(|name| _ = headers.remove(name));
+    }
+
     /// Returns the user specified by the headers, or `None` if there is no user name header.
     pub(super) fn identity(&self, headers: &HeaderMap) -> Result<Option<Identity>, Status> {
         let text =
@@ -57,5 +67,25 @@ impl Names {
             }
         }
         Ok(Some(Identity { caller }.authenticated()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn headers_with_custom_names_are_removed() {
+        let options = Options {
+            requestheader_username_headers: vec!["X-User".into()],
+            requestheader_extra_headers_prefix: vec!["X-Extra-".into()],
+            ..Options::default()
+        };
+        let mut headers = HeaderMap::new();
+        for name in ["x-user", "x-extra-a", "x-other"] {
+            headers.insert(name, HeaderValue::from_static("ann"));
+        }
+        Names::new(&options).unwrap().remove(&mut headers);
+        assert_eq!(headers.keys().map(HeaderName::as_str).collect::<Vec<_>>(), ["x-other"]);
     }
 }

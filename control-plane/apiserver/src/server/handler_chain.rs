@@ -210,6 +210,7 @@ impl HandlerChain {
                 Err(status) => return refused(&Identity::default(), &status),
             };
         from.belongs_to(&sender);
+        self.authenticator.remove_proxy_headers(request.headers_mut());
         if let Some(not_after) = from.not_after {
             self.discovery.metrics.client_certificate(not_after);
         }
