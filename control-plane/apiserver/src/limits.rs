@@ -232,8 +232,8 @@ pub const CONCURRENCY_LIMIT: usize = 600;
 /// seats cannot overflow.
 pub const CONCURRENCY_LIMIT_MAX: usize = 1_000_000;
 
-/// Maximum time that a request waits for seats: a quarter of the request timeout, as upstream.
-pub const QUEUE_WAIT_MAX: Duration = Duration::from_secs(15);
+/// A request waits for seats for at most its timeout divided by this number, as upstream.
+pub const QUEUE_WAIT_DIVISOR: u32 = 4;
 
 /// Lower bound on the queue length limit for requests from nodes and the control plane, even if their
 /// priority level configures less. Kontiki's components send requests in bursts, whereas their Kubernetes
@@ -294,6 +294,9 @@ pub const SERVICE_CALLS_MAX: usize = 32;
 
 /// The `Retry-After` value for rejected requests, in seconds.
 pub const RETRY_AFTER_S: u32 = 1;
+
+/// The longest `Retry-After` value during an overload, in seconds, as upstream.
+pub const RETRY_AFTER_S_MAX: u32 = 32;
 
 /// Base lifetime in seconds of a watch without `timeoutSeconds`. Random jitter adds up to 100%.
 pub const WATCH_TIMEOUT_S: u64 = 1800;

@@ -203,13 +203,13 @@ impl Executor {
             }
             let allotted =
                 deadline::request_timeout(query.filter(|_| !is_long).and_then(|q| q.get("timeout")))?;
-            let mut seats = None;
+            let (deadline, mut seats) = (Instant::now() + allotted, None);
             if !is_nested {
-                let entering = flow_control.enter(registry, &class, requester, what);
+                let wait_max = allotted / limits::QUEUE_WAIT_DIVISOR;
+                let entering = flow_control.enter(registry, &class, requester, what, wait_max);
                 let entered = entering.instrument(traces::stage("priority and fairness")).await;
                 seats = entered.inspect_err(|_| _ = self.metrics.rejected.inc())?;
             }
-            let deadline = Instant::now() + allotted;
             let authorization = async {
                 if is_public {
                     return Ok((Route::Path { past: None, is_current: true }, None));

@@ -45,6 +45,7 @@ pub(super) struct Route {
     /// The UIDs of the FlowSchema and the priority level, once they are stored.
     pub(super) uids: Option<[HeaderValue; 2]>,
     pub(super) series: Series,
+    pub(super) retry_delay: parking_lot::Mutex<super::retry_delay::RetryDelay>,
 }
 
 impl Configuration {
@@ -78,6 +79,7 @@ impl Configuration {
                 seats_max: limits.get(&level_name).map_or(1, seats_max),
                 uids: uid(object).zip(uid(level)).map(<[HeaderValue; 2]>::from),
                 series: metrics.series(name, &level_name),
+                retry_delay: Default::default(),
                 schema_name: name.to_owned(),
                 level_name,
                 schema,

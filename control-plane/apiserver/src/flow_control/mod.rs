@@ -15,13 +15,14 @@ mod controller;
 mod dispatcher;
 mod metrics;
 mod queues;
+mod retry_delay;
 mod schema;
 mod seats;
 
 use std::{
     hash::{BuildHasher as _, RandomState},
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use api::Status;
@@ -113,6 +114,7 @@ impl FlowControl {
         Classification(route): &Classification,
         requester: &Identity,
         what: &Attributes,
+        wait_max: Duration,
     ) -> Result<Option<Seats>, Status> {
         if what.is_long_running() && what.verb != "watch" {
             return Ok(None);
@@ -141,26 +143,32 @@ impl FlowControl {
             turn = Some(called);
             call
         });
-        let Arrival { ticket, dispatched } = arrival.map_err(|why| rejected(route, why))?;
+        let Arrival { ticket, dispatched } = arrival.map_err(|why| rejected(route, why, is_system))?;
         seats.ticket = Some((Arc::clone(&self.dispatcher), ticket));
         wake(dispatched);
         let Some(turn) = turn else { return Ok(Some(seats.execute(None))) };
         let arrived = Instant::now();
         seats.is_queued = true;
         route.series.queued.inc();
-        match tokio::time::timeout(limits::QUEUE_WAIT_MAX, turn).await {
+        match tokio::time::timeout(wait_max, turn).await {
             Ok(_) => Ok(Some(seats.execute(Some(arrived)))),
             Err(_) => {
                 route.series.wait_before_rejection.observe(arrived.elapsed().as_secs_f64());
-                Err(rejected(route, Rejection::TimeOut))
+                Err(rejected(route, Rejection::TimeOut, is_system))
             }
         }
     }
 }
 
-fn rejected(route: &Route, why: Rejection) -> Status {
+fn rejected(route: &Route, why: Rejection, is_system: bool) -> Status {
     route.series.rejected(why);
-    inflight::too_many_requests_error()
+    let mut status = inflight::too_many_requests_error();
+    // A long delay would cost a node or a controller its Lease.
+    if !is_system {
+        let delay_s = route.retry_delay.lock().record_rejection(Instant::now());
+        status.details.get_or_insert_default().retry_after_seconds = Some(delay_s);
+    }
+    status
 }
 
 /// Wakes dispatched requests. A request that was canceled meanwhile releases its seats on drop.

@@ -106,6 +106,9 @@ async fn a_full_level_queues_then_refuses_and_leaves_the_others_alone() {
     let stalled = stall(&cluster).await;
     wait_for_metric(&cluster, "current_executing_seats", "", 1).await;
     let mut second = cluster.as_user("ann", &[]).await;
+    let impatient =
+        tokio::time::timeout(std::time::Duration::from_secs(10), second.get("/version?timeout=1s"));
+    assert_eq!(impatient.await.expect("a request waits for a quarter of its timeout").code, 429);
     let queued = tokio::spawn(async move { second.get("/version").await.code });
     wait_for_metric(&cluster, "current_inqueue_requests", "", 1).await;
     let refused = ann.open(Method::GET, "/version", "", "").await;
