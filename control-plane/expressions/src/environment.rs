@@ -20,6 +20,8 @@ pub struct Environment {
     is_stored: bool,
     /// Restricts regular expressions to those that compile quickly.
     pub(crate) small_patterns: bool,
+    /// Whether field selection unescapes the name, even in a map.
+    pub(crate) escaped_keys: bool,
 }
 
 impl Environment {
@@ -40,6 +42,13 @@ impl Environment {
     #[must_use]
     pub fn with_mutations(mut self) -> Self {
         self.mutations = true;
+        self
+    }
+
+    /// Lets `map.a__dot__b` select the key `a.b`, as authentication expressions may.
+    #[must_use]
+    pub fn with_escaped_keys(mut self) -> Self {
+        self.escaped_keys = true;
         self
     }
 

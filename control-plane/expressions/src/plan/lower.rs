@@ -61,6 +61,8 @@ impl Lowering<'_> {
     fn select(&mut self, operand: &Node, field: &str, kind: Selection) -> Result<Step, Failure> {
         let operand = self.step(operand)?;
         let fresh = !operand.is_chain();
+        let original = self.environment.escaped_keys.then(|| crate::types::unescape(field)).flatten();
+        let field = original.as_deref().unwrap_or(field);
         Ok(Step::Select(Box::new(Select { operand, field: field.into(), kind, fresh })))
     }
 

@@ -59,8 +59,10 @@ impl<'a> Compiler<'a> {
         Self {
             path,
             faults,
-            claims: Environment::new().variable("claims", Type::map(Type::String, Type::Dyn)),
-            user: Environment::new().variable("user", user),
+            claims: Environment::new()
+                .with_escaped_keys()
+                .variable("claims", Type::map(Type::String, Type::Dyn)),
+            user: Environment::new().with_escaped_keys().variable("user", user),
         }
     }
 
@@ -171,8 +173,10 @@ impl Mapping {
 
     /// Validates the claims and maps them to a user.
     pub(crate) fn identity(&self, claims: Claims) -> Result<Identity, String> {
-        let id = claims.get("jti").and_then(Value::as_str).map(|id| format!("JTI={id}"));
-        let claims = Value::Object(claims);
+        let id = claims.get("jti").and_then(Value::as_str).filter(|id| !id.is_empty());
+        let id = id.map(|id| format!("JTI={id}"));
+        let mut claims = Value::Object(claims);
+        convert_to_doubles(&mut claims);
         let mut extra = BTreeMap::new();
         extra.extend(id.map(|id| (CREDENTIAL_ID.to_owned(), vec![id])));
         let user = self.username(&claims)?;
@@ -181,7 +185,10 @@ impl Mapping {
             None => Vec::new(),
         };
         let uid = match &self.uid {
-            Some(from) => text(&value(from, &claims, "uid", true)?, "uid")?,
+            Some(from) => match value(from, &claims, "uid", true)? {
+                Value::Null if matches!(from, From::Claim { .. }) => String::new(),
+                uid => text(&uid, "uid")?,
+            },
             None => String::new(),
         };
         for (key, expression) in &self.extra {
@@ -228,6 +235,16 @@ impl Mapping {
             }
         }
         Ok(())
+    }
+}
+
+/// Upstream's expressions see every number in a claim as a double, as in `claims.exp - 60.0`.
+fn convert_to_doubles(value: &mut Value) {
+    match value {
+        Value::Number(number) => *value = number.as_f64().into(),
+        Value::Array(items) => items.iter_mut().for_each(convert_to_doubles),
+        Value::Object(fields) => fields.values_mut().for_each(convert_to_doubles),
+        Value::Null | Value::Bool(_) | Value::String(_) => {}
     }
 }
 

@@ -165,11 +165,12 @@ async fn expressions_map_and_validate_users() {
         "claimValidationRules": [
             {"claim": "tenant", "requiredValue": "blue"},
             {"expression": "claims.exp - claims.iat < 86400", "message": "tokens live for a day"},
+            {"expression": "claims.exp - 60.0 > claims.iat && claims.example__dot__com.a__dash__b == 'c'"},
         ],
         "userValidationRules": [{"expression": "!user.username.startsWith('system:')", "message": "own rule"}],
     }));
     let now = jiff::Timestamp::now().as_second();
-    let claims = json!({"tenant": "blue", "roles": "a,b", "iat": now});
+    let claims = json!({"tenant": "blue", "roles": "a,b", "iat": now, "example.com": {"a-b": "c"}});
     let requester = issuers.authenticate(&provider.token(claims.clone())).await.unwrap().unwrap().caller;
     assert_eq!(
         (requester.user.as_str(), requester.uid.as_str(), &requester.groups[..2]),
@@ -186,6 +187,15 @@ async fn expressions_map_and_validate_users() {
         claims[field] = value;
         assert_refused(&issuers, &provider.token(claims), why).await;
     }
+}
+
+#[tokio::test]
+async fn a_null_uid_and_an_empty_token_id_count_as_absent() {
+    let provider = Provider::start().await;
+    let mappings = json!({"username": {"claim": "sub", "prefix": ""}, "uid": {"claim": "oid"}});
+    let issuers = provider.trusted(json!({"claimMappings": mappings}));
+    let token = provider.token(json!({"oid": null, "jti": ""}));
+    assert_eq!(issuers.authenticate(&token).await.unwrap().unwrap(), Identity::new("42", &[]));
 }
 
 #[test]
