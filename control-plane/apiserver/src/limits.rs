@@ -392,8 +392,11 @@ pub const TOKEN_TTL_S_EXTENDED: i64 = 365 * 24 * 3600;
 /// Polling interval for changes to the authentication and authorization configuration files, as upstream.
 pub const CONFIG_RELOAD_PERIOD: Duration = Duration::from_secs(60);
 
-/// Timeout for fetching a JWT issuer's keys.
-pub const ISSUER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for fetching one document from a JWT issuer, as upstream.
+pub const ISSUER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Maximum requests for one document of a JWT issuer, including redirects, as in Go's client.
+pub const ISSUER_REQUESTS_MAX: usize = 10;
 
 /// Minimum interval between fetches of an issuer's keys, so that forged key IDs cannot trigger a fetch per
 /// request.

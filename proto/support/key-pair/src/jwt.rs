@@ -49,6 +49,14 @@ pub fn verify<T: DeserializeOwned>(token: &str, key: &DecodingKey, algorithm: Al
     Ok(jsonwebtoken::dangerous::insecure_decode::<T>(token)?.claims)
 }
 
+/// Whether a token has an ES512 signature by this uncompressed P-521 point. `jsonwebtoken` has no name for the
+/// algorithm, so the caller must check the header and decode the claims.
+pub fn is_signed_with_es512(token: &str, point: &[u8]) -> bool {
+    let Some((message, signed)) = token.rsplit_once('.') else { return false };
+    let key = UnparsedPublicKey::new(&signature::ECDSA_P521_SHA512_FIXED, point);
+    URL_SAFE_NO_PAD.decode(signed).is_ok_and(|signed| key.verify(message.as_bytes(), &signed).is_ok())
+}
+
 /// Returns the public key as a JSON Web Key, with its SHA-256 thumbprint (RFC 7638) as the key ID.
 pub fn public_jwk(key: &JwtKey) -> Result<Jwk, Error> {
     // The thumbprint is the hash of exactly these JSON fields, in this order.

@@ -5,15 +5,16 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use http::{Request, header};
+use http::{Request, Uri, header};
 use http_client::{Client, full, tls::Trust};
 use jsonwebtoken::{Algorithm, DecodingKey, jwk::Jwk};
 use serde_json::Value;
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{Claims, config::Issuer};
-use crate::limits;
+use crate::{limits, webhook::failure};
 
 /// The accepted signing algorithms. Symmetric ones are excluded, because any verifier could also forge
 /// tokens.
@@ -28,10 +29,26 @@ const ALGORITHMS: [Algorithm; 8] = [
     Algorithm::PS512,
 ];
 
+/// The accepted algorithm that `jsonwebtoken` cannot name.
+const ES512: &str = "ES512";
+
 /// A verification key and its key ID (`kid`).
 struct Key {
     id: Option<String>,
-    key: DecodingKey,
+    public: PublicKey,
+}
+
+enum PublicKey {
+    /// An uncompressed point on the curve of [`ES512`].
+    P521(Vec<u8>),
+    Other(DecodingKey),
+}
+
+/// The fields of a token's header that select the key.
+#[derive(serde::Deserialize)]
+struct Header {
+    alg: String,
+    kid: Option<String>,
 }
 
 /// The cached public keys of an issuer.
@@ -51,14 +68,24 @@ impl Keys {
             "" => Trust::system(),
             pem => Trust::bundle(pem.as_bytes()).map_err(|why| why.to_string())?,
         };
-        let found = format!("{}/.well-known/openid-configuration", issuer.url.trim_end_matches('/'));
         Ok(Self {
             issuer: issuer.url.clone(),
-            discovery: issuer.discovery_url.clone().unwrap_or(found),
+            discovery: issuer.discovery_url.clone().unwrap_or_else(|| discovery_url(&issuer.url)),
             http: proxy.configure(Client::builder(Arc::new(trust.anonymous()))).https_only().build(),
             known: ArcSwapOption::empty(),
             last_fetch: Mutex::default(),
         })
+    }
+
+    /// Creates an empty cache for another issuer, which is reached with the same CAs and proxy.
+    pub(super) fn of_other_issuer(&self, url: &str) -> Self {
+        Self {
+            issuer: url.to_owned(),
+            discovery: discovery_url(url),
+            http: self.http.clone(),
+            known: ArcSwapOption::empty(),
+            last_fetch: Mutex::default(),
+        }
     }
 
     /// Returns the issuer's URLs and HTTP client.
@@ -73,8 +100,11 @@ impl Keys {
     /// Verifies the signature and returns the token's claims.
     pub(crate) async fn verify(&self, token: &str) -> Result<Claims, String> {
         let failed = |why: &dyn std::fmt::Display| format!("oidc: verify token: {why}");
-        let header = jsonwebtoken::decode_header(token).map_err(|why| failed(&why))?;
-        if !ALGORITHMS.contains(&header.alg) {
+        let header = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default());
+        let header = header.map_err(|why| failed(&why))?;
+        let header: Header = api::json::from_slice(&header).map_err(|why| failed(&why))?;
+        if header.alg != ES512 && !header.alg.parse::<Algorithm>().is_ok_and(|alg| ALGORITHMS.contains(&alg))
+        {
             return Err(failed(&format!(
                 "oidc: id token signed with unsupported algorithm {:?}",
                 header.alg
@@ -102,8 +132,7 @@ impl Keys {
             return now.ok_or_else(|| "the issuer's keys are not available".into());
         }
         *last_fetch = Some(Instant::now());
-        let fetched = tokio::time::timeout(limits::ISSUER_TIMEOUT, self.fetch()).await;
-        let keys = fetched.unwrap_or_else(|_| Err("request timed out".into())).inspect_err(
+        let keys = self.fetch().await.inspect_err(
             |why| tracing::warn!(issuer = self.issuer, %why, "failed to fetch the JWKS of a JWT issuer"),
         );
         let keys = Arc::new(keys.map_err(|why| format!("fetching keys {why}"))?);
@@ -112,7 +141,7 @@ impl Keys {
     }
 
     async fn fetch(&self) -> Result<Vec<Key>, String> {
-        let about = self.get(&self.discovery).await?;
+        let about = self.get_json(&self.discovery).await?;
         if about["issuer"] != self.issuer.as_str() {
             return Err(format!(
                 "oidc: issuer did not match the issuer returned by provider, expected {:?} got {}",
@@ -120,26 +149,58 @@ impl Keys {
             ));
         }
         let permit = about["jwks_uri"].as_str().ok_or("provider did not return JWKS URL")?;
-        let set = self.get(permit).await?;
+        let set = self.get_json(permit).await?;
         let all = set["keys"].as_array().ok_or("the JWKS has no keys")?;
         // Skip keys with other uses or unsupported types.
         Ok(all.iter().filter_map(read).collect())
     }
 
-    async fn get(&self, url: &str) -> Result<Value, String> {
-        let failed = |why: &dyn std::fmt::Display| format!("{url}: {why}");
-        let request = Request::get(url).header(header::ACCEPT, "application/json").body(full(Bytes::new()));
-        let response = self.http.request(request.map_err(|why| failed(&why))?).await;
-        let response = response.map_err(|why| match std::error::Error::source(&why) {
-            Some(source) => failed(source),
-            None => failed(&why),
-        })?;
-        if !response.status().is_success() {
-            return Err(failed(&response.status()));
-        }
-        let body = http_client::read(response.into_body(), limits::ISSUER_RESPONSE_BYTES_MAX).await;
-        api::json::from_slice(&body.map_err(|why| failed(&why))?).map_err(|why| failed(&why))
+    async fn get_json(&self, url: &str) -> Result<Value, String> {
+        api::json::from_slice(&self.get(url, None).await?).map_err(|why| format!("{url}: {why}"))
     }
+
+    /// Fetches a URL, following redirects. The bearer token is sent only to the URL's own host.
+    pub(super) async fn get(&self, url: &str, token: Option<&str>) -> Result<Bytes, String> {
+        let fetched = tokio::time::timeout(limits::ISSUER_TIMEOUT, self.follow_redirects(url, token)).await;
+        fetched.unwrap_or_else(|_| Err("request timed out".into())).map_err(|why| format!("{url}: {why}"))
+    }
+
+    async fn follow_redirects(&self, url: &str, token: Option<&str>) -> Result<Bytes, String> {
+        let first = url.parse::<Uri>().map_err(|why| why.to_string())?;
+        let mut uri = first.clone();
+        for _ in 0..limits::ISSUER_REQUESTS_MAX {
+            let mut request = Request::get(&uri).header(header::ACCEPT, "application/json, */*");
+            if let Some(token) = token.filter(|_| uri.authority() == first.authority()) {
+                request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
+            }
+            let request = request.body(full(Bytes::new())).map_err(|why| why.to_string())?;
+            let response = self.http.request(request).await.map_err(|why| failure::explain(&why))?;
+            let code = response.status();
+            if code.is_success() {
+                let body = http_client::read(response.into_body(), limits::ISSUER_RESPONSE_BYTES_MAX).await;
+                return body.map_err(|why| why.to_string());
+            }
+            let location = response.headers().get(header::LOCATION).filter(|_| code.is_redirection());
+            let next = location.and_then(|location| resolve(&uri, location.to_str().ok()?));
+            uri = next.ok_or_else(|| code.to_string())?;
+        }
+        Err("too many redirects".into())
+    }
+}
+
+fn discovery_url(issuer: &str) -> String {
+    format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'))
+}
+
+/// Resolves the `Location` of a redirect from the HTTPS URL `base`.
+fn resolve(base: &Uri, location: &str) -> Option<Uri> {
+    let url = match location {
+        _ if location.starts_with("https://") || location.starts_with("http://") => location.to_owned(),
+        _ if location.starts_with("//") => format!("https:{location}"),
+        _ if location.starts_with('/') => format!("https://{}{location}", base.authority()?),
+        _ => format!("https://{}{}/{location}", base.authority()?, base.path().rsplit_once('/')?.0),
+    };
+    url.parse().ok()
 }
 
 fn read(key: &Value) -> Option<Key> {
@@ -147,11 +208,50 @@ fn read(key: &Value) -> Option<Key> {
         return None;
     }
     let id = key["kid"].as_str().map(str::to_owned);
+    if key["crv"] == "P-521" {
+        let coordinate = |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str()?).ok();
+        return Some(Key {
+            id,
+            public: PublicKey::P521([vec![4], coordinate("x")?, coordinate("y")?].concat()),
+        });
+    }
     let jwk: Jwk = api::json::from_value(key.clone()).ok()?;
-    Some(Key { id, key: DecodingKey::from_jwk(&jwk).ok()? })
+    Some(Key { id, public: PublicKey::Other(DecodingKey::from_jwk(&jwk).ok()?) })
 }
 
-fn check(keys: &[Key], token: &str, header: &jsonwebtoken::Header) -> Option<Claims> {
+fn check(keys: &[Key], token: &str, header: &Header) -> Option<Claims> {
     let mut named = keys.iter().filter(|key| header.kid.is_none() || key.id == header.kid);
-    named.find_map(|key| key_pair::jwt::verify(token, &key.key, header.alg).ok())
+    named.find_map(|key| match &key.public {
+        PublicKey::P521(point)
+            if header.alg == ES512 && key_pair::jwt::is_signed_with_es512(token, point) =>
+        {
+            super::unverified_claims(token)
+        }
+        PublicKey::P521(_) => None,
+        PublicKey::Other(key) => key_pair::jwt::verify(token, key, header.alg.parse().ok()?).ok(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use aws_lc_rs::{
+        rand::SystemRandom,
+        signature::{ECDSA_P521_SHA512_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _},
+    };
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_es512_signature_is_verified() {
+        let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
+        let pair = EcdsaKeyPair::generate(&ECDSA_P521_SHA512_FIXED_SIGNING).unwrap();
+        let (x, y) = pair.public_key().as_ref()[1..].split_at(66);
+        let keys = [read(&json!({"kty": "EC", "crv": "P-521", "x": encode(x), "y": encode(y)})).unwrap()];
+        let message = format!("{}.{}", encode(br#"{"alg":"ES512"}"#), encode(br#"{"sub":"ann"}"#));
+        let signed = encode(pair.sign(&SystemRandom::new(), message.as_bytes()).unwrap().as_ref());
+        let header = Header { alg: ES512.into(), kid: None };
+        assert_eq!(check(&keys, &format!("{message}.{signed}"), &header).unwrap()["sub"], "ann");
+        assert!(check(&keys, &format!("A{message}.{signed}"), &header).is_none());
+    }
 }

@@ -171,6 +171,14 @@ impl Mapping {
         username.reads("claims.email") && !verifies(username) && !all.any(verifies) && !rules.any(verifies)
     }
 
+    /// Returns the name of the claim that holds the groups, unless an expression computes them.
+    pub(super) fn groups_claim(&self) -> Option<&str> {
+        match self.groups.as_ref()? {
+            From::Claim { name, .. } => Some(name),
+            From::Expression(_) => None,
+        }
+    }
+
     /// Validates the claims and maps them to a user.
     pub(crate) fn identity(&self, claims: Claims) -> Result<Identity, String> {
         let id = claims.get("jti").and_then(Value::as_str).filter(|id| !id.is_empty());

@@ -76,7 +76,7 @@ impl Issuers {
             return None;
         }
         let claimed = unverified_claims(token)?;
-        let url = claimed.get("iss")?.as_str()?;
+        let url = issuer_url(&claimed)?;
         let issuer = self.0.iter().find(|issuer| issuer.url == url)?;
         Some(issuer.authenticate(token, jiff::Timestamp::now()).await.map_err(TokenError::Invalid))
     }
@@ -84,7 +84,43 @@ impl Issuers {
 
 impl Issuer {
     async fn authenticate(&self, token: &str, now: jiff::Timestamp) -> Result<Identity, String> {
-        let claims = self.keys.verify(token).await?;
+        let mut claims = self.verify(&self.keys, token, now).await?;
+        if let Some(name) = self.mapping.groups_claim().filter(|name| !claims.contains_key(*name))
+            && let Some(groups) = Box::pin(self.distributed_claim(&claims, name, now)).await?
+        {
+            claims.insert(name.to_owned(), groups);
+        }
+        self.mapping.identity(claims)
+    }
+
+    /// Fetches a claim that the token only refers to (OpenID Connect Core, section 5.6.2). Ignoring it could
+    /// hide a group that a validation rule or an authorizer denies.
+    async fn distributed_claim(
+        &self,
+        claims: &Claims,
+        name: &str,
+        now: jiff::Timestamp,
+    ) -> Result<Option<Value>, String> {
+        let Some(source) = claims.get("_claim_names").and_then(|names| names[name].as_str()) else {
+            return Ok(None);
+        };
+        let source = claims.get("_claim_sources").and_then(|sources| sources.get(source));
+        let source = source.ok_or("oidc: a distributed claim has no source")?;
+        let field = |name: &str| source[name].as_str().filter(|text| !text.is_empty());
+        let Some(endpoint) = field("endpoint") else { return Ok(None) };
+        let token = self.keys.get(endpoint, field("access_token")).await?;
+        let token = std::str::from_utf8(&token).unwrap_or_default().trim();
+        let claimed = unverified_claims(token).unwrap_or_default();
+        let url = issuer_url(&claimed).ok_or("oidc: a distributed claim is not a JWT with an issuer")?;
+        // The signed token names the endpoint, so the endpoint may choose another issuer.
+        let other = (url != self.url).then(|| self.keys.of_other_issuer(url));
+        let mut found = self.verify(other.as_ref().unwrap_or(&self.keys), token, now).await?;
+        found.remove(name).map(Some).ok_or_else(|| format!("oidc: the distributed claim {name} is missing"))
+    }
+
+    /// Checks a token's signature, validity period and audience.
+    async fn verify(&self, keys: &Keys, token: &str, now: jiff::Timestamp) -> Result<Claims, String> {
+        let claims = keys.verify(token).await?;
         check_times(&claims, now.as_second())?;
         let meant: Vec<&str> = match claims.get("aud") {
             Some(Value::String(one)) => vec![one],
@@ -94,16 +130,27 @@ impl Issuer {
         if !self.audiences.iter().any(|ours| meant.contains(&ours.as_str())) {
             return Err(format!("oidc: expected audience in {:?} got {meant:?}", self.audiences));
         }
-        self.mapping.identity(claims)
+        Ok(claims)
+    }
+}
+
+/// Returns the `iss` claim. Google omits the scheme from some of its tokens.
+fn issuer_url(claims: &Claims) -> Option<&str> {
+    match claims.get("iss")?.as_str()? {
+        "accounts.google.com" => Some("https://accounts.google.com"),
+        url => Some(url),
     }
 }
 
 /// Allowed clock skew in seconds for the `nbf` claim, as in upstream's OIDC library.
-const CLOCK_SKEW_S: i64 = 5 * 60;
+const CLOCK_SKEW_S: i64 = 60;
 
 fn check_times(claims: &Claims, now: i64) -> Result<(), String> {
-    // Timestamps may have fractional seconds.
-    let time = |name: &str| claims.get(name).and_then(Value::as_f64).map(|seconds| seconds as i64);
+    // Timestamps may have fractional seconds, and may be quoted.
+    let time = |name: &str| {
+        let claim = claims.get(name)?;
+        claim.as_f64().or_else(|| claim.as_str()?.parse().ok()).map(|seconds| seconds as i64)
+    };
     match time("exp") {
         Some(end) if now < end => {}
         _ => return Err("oidc: verify token: oidc: token is expired".into()),

@@ -47,13 +47,22 @@ impl Provider {
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let response = service_fn(move |request: http::Request<hyper::body::Incoming>| {
-                        let body = if request.uri().path() == "/keys" {
+                        let path = request.uri().path();
+                        let body = if path == "/keys" {
                             fetches.fetch_add(1, Ordering::SeqCst);
                             json!({"keys": [{"kty": "new-kind", "kid": "other"}, public(&key.lock())]})
                         } else {
-                            json!({"issuer": url, "jwks_uri": format!("{url}/keys")})
+                            json!({"issuer": url, "jwks_uri": format!("{url}/moved")})
                         };
-                        let response = http::Response::new(Full::new(Bytes::from(body.to_string())));
+                        // A claim endpoint returns its access token.
+                        let echo = request
+                            .headers()
+                            .get("authorization")
+                            .map(|value| value.as_bytes()[7..].to_vec());
+                        let body = Bytes::from(echo.unwrap_or_else(|| body.to_string().into_bytes()));
+                        let response =
+                            http::Response::builder().status(if path == "/moved" { 302 } else { 200 });
+                        let response = response.header("location", "/keys").body(Full::new(body)).unwrap();
                         std::future::ready(Ok::<_, std::convert::Infallible>(response))
                     });
                     _ = hyper::server::conn::http1::Builder::new()
@@ -126,6 +135,8 @@ async fn claims_are_mapped_to_a_user() {
         (json!({"exp": 1}), "token is expired"),
         (json!({"exp": null}), "token is expired"),
         (json!({"nbf": 9_999_999_999_i64}), "not valid yet"),
+        (json!({"nbf": jiff::Timestamp::now().as_second() + 200}), "not valid yet"),
+        (json!({"nbf": "9999999999"}), "not valid yet"),
         (json!({"email_verified": false}), "email not verified"),
         (json!({"email": 1}), "username claim must be a string"),
         (json!({"groups": {"a": 1}}), "group must be a string or a list of strings"),
@@ -196,6 +207,26 @@ async fn a_null_uid_and_an_empty_token_id_count_as_absent() {
     let issuers = provider.trusted(json!({"claimMappings": mappings}));
     let token = provider.token(json!({"oid": null, "jti": ""}));
     assert_eq!(issuers.authenticate(&token).await.unwrap().unwrap(), Identity::new("42", &[]));
+}
+
+#[tokio::test]
+async fn a_distributed_groups_claim_is_fetched_and_verified() {
+    let provider = Provider::start().await;
+    let issuers = provider.trusted(json!({}));
+    let token = |claims: Value| {
+        let source =
+            json!({"endpoint": format!("{}/claims", provider.url), "access_token": provider.token(claims)});
+        provider.token(json!({"_claim_names": {"groups": "a"}, "_claim_sources": {"a": source}}))
+    };
+    assert!(issuers.authenticate(&token(json!({"groups": ["dev"]}))).await.unwrap().unwrap().is_in("dev"));
+    assert_refused(&issuers, &token(json!({"groups": ["dev"], "aud": "other"})), "expected audience").await;
+    assert_refused(&issuers, &token(json!({})), "is missing").await;
+}
+
+#[test]
+fn google_may_omit_the_scheme_of_its_issuer() {
+    let claims = json!({"iss": "accounts.google.com"});
+    assert_eq!(issuer_url(claims.as_object().unwrap()), Some("https://accounts.google.com"));
 }
 
 #[test]
