@@ -430,8 +430,11 @@ pub const REVIEW_CACHE_ENTRIES_MAX: usize = 8192;
 /// if the webhook repeats the request.
 pub const REVIEW_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Maximum attempts per token or authorization webhook review.
-pub const REVIEW_ATTEMPTS_MAX: u32 = 3;
+/// Maximum attempts per token or authorization webhook review, as upstream.
+pub const REVIEW_ATTEMPTS_MAX: u32 = 5;
+
+/// Backoff between these attempts, which span about four seconds, as upstream.
+pub const REVIEW_RETRY: Policy = Policy::exact(Duration::from_millis(500), Duration::from_millis(1250));
 
 /// Total characters of a response's warnings after which further warnings are omitted, as upstream.
 pub const WARNINGS_CHARS_MAX: usize = 4096;

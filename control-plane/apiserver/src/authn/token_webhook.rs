@@ -74,7 +74,12 @@ impl TokenWebhook {
         let review = Bytes::from(review.to_string());
         let fetch = async {
             let response = self.endpoint.review(review.clone()).await;
-            response.map(|response| (response, self.ttl))
+            response.map(|response: ReviewStatus| {
+                // An error may be temporary, such as an outage of the webhook's directory.
+                let has_failed =
+                    !response.authenticated && response.error.as_ref().is_some_and(|why| !why.is_empty());
+                (response, if has_failed { Duration::ZERO } else { self.ttl })
+            })
         };
         let response =
             self.responses.get(&review, Instant::now(), limits::TOKEN_WEBHOOK_TIMEOUT, fetch).await.map_err(

@@ -1,9 +1,13 @@
 //! A webhook configured by a kubeconfig file, as used for audit, token authentication and authorization.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use api::kubeconfig::{self, Context};
 use bytes::Bytes;
+use futures::FutureExt as _;
 use http::{Request, StatusCode, Uri, header};
 use http_client::{Client, tls::Trust};
 use rustls::ClientConfig;
@@ -17,6 +21,7 @@ use crate::{limits, reply::JSON};
 pub(crate) struct Endpoint {
     uri: Uri,
     token: Option<String>,
+    token_file: Option<PathBuf>,
     client: Client,
     /// Limits concurrent calls.
     permits: Semaphore,
@@ -38,22 +43,44 @@ impl Endpoint {
     fn new(context: &Context, dir: &Path) -> Result<Self, String> {
         let uri: Uri = context.server.parse().map_err(|why| format!("server: {why}"))?;
         uri.host().ok_or("server: the URL has no host")?;
+        if let Some(field) = context.unsupported {
+            return Err(format!("{field} is not supported"));
+        }
         let tls = match uri.scheme_str() {
             Some("https") => tls(context)?,
             Some("http") => Trust::none().anonymous(),
             _ => return Err("server: the URL must start with https:// or http://".to_owned()),
         };
-        let token = match (&context.token, &context.token_file) {
-            (Some(token), _) => Some(token.clone()),
-            (None, Some(file)) => {
-                let text =
-                    std::fs::read_to_string(dir.join(file)).map_err(|why| format!("tokenFile: {why}"))?;
-                Some(text.trim().to_owned())
+        let client = Client::builder(Arc::new(tls));
+        let (uri, client) = match context.tls_server_name.as_deref().filter(|name| !name.is_empty()) {
+            Some(name) if uri.scheme_str() == Some("https") => {
+                let named =
+                    format!("https://{name}{}", uri.path_and_query().map_or("/", |path| path.as_str()));
+                (
+                    named.parse::<Uri>().map_err(|why| format!("tls-server-name: {why}"))?,
+                    client.dial(dial(&uri)),
+                )
             }
-            (None, None) => None,
+            _ => (uri, client),
         };
-        let client = Client::builder(Arc::new(tls)).build();
-        Ok(Self { uri, token, client, permits: Semaphore::new(limits::WEBHOOK_CALLS_MAX) })
+        let endpoint = Self {
+            uri,
+            token: context.token.clone(),
+            token_file: context.token_file.as_ref().map(|file| dir.join(file)),
+            client: client.build(),
+            permits: Semaphore::new(limits::WEBHOOK_CALLS_MAX),
+        };
+        endpoint.token()?;
+        Ok(endpoint)
+    }
+
+    /// Returns the bearer token. The file is read each time, because its token may be rotated.
+    fn token(&self) -> Result<Option<String>, String> {
+        match self.token_file.as_ref().map(std::fs::read_to_string) {
+            Some(Ok(text)) => Ok(Some(text.trim().to_owned())),
+            Some(Err(why)) if self.token.is_none() => Err(format!("tokenFile: {why}")),
+            Some(Err(_)) | None => Ok(self.token.clone()),
+        }
     }
 
     /// Returns the host name, for logging.
@@ -63,47 +90,69 @@ impl Endpoint {
 
     /// Posts JSON without retries and returns the status and body. The caller applies the timeout.
     pub(crate) async fn post(&self, body: Bytes) -> Result<(StatusCode, Bytes), String> {
+        self.send(body).await.map_err(|(why, _)| why)
+    }
+
+    /// Like [`Self::post`], but an error also tells whether an established connection was lost.
+    async fn send(&self, body: Bytes) -> Result<(StatusCode, Bytes), (String, bool)> {
         let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
         let mut request =
             Request::post(&self.uri).header(header::CONTENT_TYPE, JSON).header(header::ACCEPT, JSON);
-        if let Some(token) = &self.token {
+        if let Some(token) = self.token().map_err(|why| (why, false))? {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
-        let request = request.body(http_client::full(body)).map_err(|why| why.to_string())?;
-        let response = self.client.request(request).await.map_err(|why| failure::explain(&why))?;
+        let request = request.body(http_client::full(body)).map_err(|why| (why.to_string(), false))?;
+        let response =
+            self.client.request(request).await.map_err(|why| (failure::explain(&why), !why.is_connect()))?;
         let code = response.status();
         let body = http_client::read(response.into_body(), limits::REVIEW_RESPONSE_BYTES_MAX).await;
-        Ok((code, body.map_err(|why| format!("reading the response: {why}"))?))
+        Ok((code, body.map_err(|why| (format!("reading the response: {why}"), true))?))
     }
 
     /// Posts a review and returns its `status`, retrying transient failures. The caller applies the timeout.
-    pub(crate) async fn review<S: DeserializeOwned>(&self, review: Bytes) -> Result<S, String> {
+    /// A webhook that is down fails at once, so that it does not delay every request.
+    pub(crate) async fn review<S: DeserializeOwned + Default>(&self, review: Bytes) -> Result<S, String> {
         #[derive(Deserialize)]
         struct ReviewResponse<S> {
-            status: S,
+            status: Option<S>,
         }
         let mut attempt = 1;
         loop {
-            let (why, may_pass) = match self.post(review.clone()).await {
+            let (why, may_pass) = match self.send(review.clone()).await {
                 Ok((code, body)) if code.is_success() => {
                     let response = api::json::from_slice::<ReviewResponse<S>>(&body);
                     return response
-                        .map(|response| response.status)
+                        .map(|response| response.status.unwrap_or_default())
                         .map_err(|why| format!("the response is not a valid review: {why}"));
                 }
                 Ok((code, body)) => {
-                    let may_pass = code.is_server_error() || code == StatusCode::TOO_MANY_REQUESTS;
+                    let may_pass = code.is_server_error() && code != StatusCode::SERVICE_UNAVAILABLE
+                        || code == StatusCode::TOO_MANY_REQUESTS;
                     (failure::of_status(code.as_u16(), &body), may_pass)
                 }
-                Err(why) => (why, true),
+                Err(failed) => failed,
             };
             if !may_pass || attempt == limits::REVIEW_ATTEMPTS_MAX {
                 return Err(why);
             }
-            tokio::time::sleep(retry::RECONNECT.delay(attempt)).await;
+            tokio::time::sleep(limits::REVIEW_RETRY.delay(attempt)).await;
             attempt += 1;
         }
     }
+}
+
+/// Connects to the host of an HTTPS URL, whichever name the request has.
+fn dial(uri: &Uri) -> http_client::Dial {
+    let address = format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(443));
+    Arc::new(move |_: Uri| {
+        let connecting = tokio::net::TcpStream::connect(address.clone());
+        async move {
+            let stream = connecting.await?;
+            stream.set_nodelay(true)?;
+            Ok::<_, std::io::Error>(Box::new(stream) as Box<dyn http_client::Stream>)
+        }
+        .boxed()
+    })
 }
 
 fn tls(context: &Context) -> Result<ClientConfig, String> {
@@ -135,5 +184,19 @@ mod tests {
         assert!(refused("https://a", false).contains("certificate-authority"));
         assert!(refused("https://a", true).contains("insecure"));
         assert!(refused("ftp://a", false).contains("https://"));
+    }
+
+    #[test]
+    fn a_rotated_token_and_the_tls_server_name_are_used() {
+        let (dir, mut context) = (tempfile::tempdir().unwrap(), Context::default());
+        context.server = "https://10.0.0.1:8443/review".into();
+        context.certificate_authority = Some(key_pair::self_signed("a").unwrap().cert.pem().into_bytes());
+        (context.token_file, context.tls_server_name) = (Some("token".into()), Some("guard".into()));
+        std::fs::write(dir.path().join("token"), "old").unwrap();
+        let endpoint = Endpoint::new(&context, dir.path()).unwrap();
+        std::fs::write(dir.path().join("token"), "new\n").unwrap();
+        assert_eq!((endpoint.token(), endpoint.host()), (Ok(Some("new".to_owned())), "guard"));
+        context.unsupported = Some("exec");
+        assert!(Endpoint::new(&context, dir.path()).is_err());
     }
 }

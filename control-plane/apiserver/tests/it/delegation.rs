@@ -65,15 +65,20 @@ async fn the_token_webhook_is_called_once_per_unknown_token() {
     let (config, requests) = webhook(dir.path(), |spec| match spec["token"].as_str().unwrap() {
         "good" => json!({"authenticated": true, "user": {"username": "kim", "groups": ["ops"]}}),
         "breaks" => Value::Null,
+        "errs" => json!({"error": "no directory"}),
         _ => json!({"authenticated": false}),
     })
     .await;
     let mut options = Options::default();
     options.delegated_authentication.token_webhook_config_file = Some(config);
     let cluster = Cluster::start_with(options, Default::default()).await;
-    for (token, user, calls) in
-        [("good", "kim", 1), ("bad", "", 1), (crate::harness::ANN, "ann", 0), ("breaks", "", 6)]
-    {
+    for (token, user, calls) in [
+        ("good", "kim", 1),
+        ("bad", "", 1),
+        (crate::harness::ANN, "ann", 0),
+        ("breaks", "", 10),
+        ("errs", "", 2),
+    ] {
         let mut client = cluster.with_token(token).await;
         assert_eq!([whoami(&mut client).await, whoami(&mut client).await], [user, user]);
         let requests = std::mem::take(&mut *requests.lock());
