@@ -172,7 +172,7 @@ fn conditions(of: &WebhookConfiguration) -> Result<Vec<Expression>, String> {
         let version = &of.match_condition_subject_access_review_version;
         one_of("matchConditionSubjectAccessReviewVersion", version, &["v1"])?;
     }
-    let environment = Environment::new().variable("request", Type::Dyn);
+    let environment = Environment::new().variable("request", super::webhook::request_type());
     let compile = |(at, condition): (usize, &Condition)| {
         Expression::compile(condition.expression.trim(), &environment, &Type::Bool)
             .map_err(|why| format!("matchConditions[{at}].expression: {why}"))
@@ -239,6 +239,11 @@ mod tests {
             ("authorizedTTL", json!("-1s"), "authorizedTTL"),
             ("failurePolicy", json!("Allow"), "failurePolicy"),
             ("matchConditions", json!([{"expression": "1 +"}]), "matchConditions[0].expression"),
+            (
+                "matchConditions",
+                json!([{"expression": "request.usr == 'a'"}]),
+                "matchConditions[0].expression",
+            ),
             ("timeout", json!("30s"), "connectionInfo.kubeConfigFile"),
         ] {
             let mut webhook = json!({"timeout": "3s", "subjectAccessReviewVersion": "v1", "failurePolicy": "Deny",

@@ -163,6 +163,7 @@ impl Authorizer {
                 (Step::AlwaysAllow, _) => Decision::Allow(String::new()),
                 (Step::AlwaysDeny, _) => Decision::NoOpinion("Everything is forbidden.".into()),
                 (Step::Webhook(webhook), _) => match Box::pin(webhook.authorize(requester, what)).await {
+                    Ok(invalid @ Decision::Failed(_)) => return invalid,
                     Ok(decision) => decision,
                     Err(why) if webhook.denies_on_failure() => return Decision::Failed(why),
                     Err(why) => Decision::Failed(why),
@@ -170,8 +171,12 @@ impl Authorizer {
             };
             match decision {
                 Decision::Allow(_) | Decision::Deny(_) | Decision::Departed(_) => return decision,
-                Decision::NoOpinion(_) if outcome != Decision::NoOpinion(String::new()) => {}
-                Decision::NoOpinion(_) | Decision::Failed(_) => outcome = decision,
+                Decision::NoOpinion(why) => match &mut outcome {
+                    Decision::NoOpinion(all) if all.is_empty() => *all = why,
+                    Decision::NoOpinion(all) if !why.is_empty() => *all = format!("{all}\n{why}"),
+                    _ => {}
+                },
+                Decision::Failed(_) => outcome = decision,
             }
         }
         outcome

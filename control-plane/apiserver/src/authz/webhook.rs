@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use api::selector::{FieldSelector, LabelSelector, Operator};
 use bytes::Bytes;
-use expressions::{Bindings, Budget, Expression};
+use expressions::{Bindings, Budget, Expression, Type};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -71,6 +71,7 @@ impl Webhook {
         if !matches(conditions, &spec).map_err(failed)? {
             return Ok(Decision::NoOpinion(String::new()));
         }
+        remove_empty_fields(&mut spec);
         if *is_beta && let Some(groups) = spec.as_object_mut().and_then(|spec| spec.remove("groups")) {
             spec["group"] = groups;
         }
@@ -82,13 +83,48 @@ impl Webhook {
             let ReviewStatus { allowed, denied, reason } = self.endpoint.review(review.clone()).await?;
             let reason = reason.unwrap_or_default();
             Ok(match (denied, allowed) {
-                (true, _) => (Decision::Deny(reason), *unauthorized_ttl),
+                (true, true) => {
+                    (Decision::Failed("the webhook both allowed and denied".into()), *authorized_ttl)
+                }
+                (true, false) => (Decision::Deny(reason), *unauthorized_ttl),
                 (false, true) => (Decision::Allow(reason), *authorized_ttl),
                 (false, false) => (Decision::NoOpinion(reason), *unauthorized_ttl),
             })
         };
         self.responses.get(&review, Instant::now(), *timeout, fetch).await.map_err(failed)
     }
+}
+
+/// Removes the fields that Go omits from a review. A webhook's policy may test for their absence, for example
+/// to tell a resource from its subresources.
+fn remove_empty_fields(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(remove_empty_fields),
+        Value::Object(fields) => fields.retain(|name, field| {
+            if name != "extra" {
+                remove_empty_fields(field);
+            }
+            let is_empty_map = name == "extra" && *field == json!({});
+            !(is_empty_map || *field == json!("") || *field == json!([]))
+        }),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
+/// Returns the type of the `request` variable in match conditions.
+pub(super) fn request_type() -> Type {
+    let text = json!({"type": "string"});
+    let texts = json!({"type": "array", "items": text});
+    let object = |properties: Value| json!({"type": "object", "properties": properties});
+    let requirement = object(json!({"key": text, "operator": text, "values": texts}));
+    let selector =
+        object(json!({"rawSelector": text, "requirements": {"type": "array", "items": requirement}}));
+    let resource = object(json!({"namespace": text, "verb": text, "group": text, "version": text,
+        "resource": text, "subresource": text, "name": text, "fieldSelector": selector, "labelSelector": selector}));
+    let spec = object(json!({"user": text, "uid": text, "groups": texts, "resourceAttributes": resource,
+        "extra": {"type": "object", "additionalProperties": texts},
+        "nonResourceAttributes": object(json!({"path": text, "verb": text}))}));
+    Type::of_schema(&spec, false).expect("an object schema has a CEL type")
 }
 
 /// Whether all match conditions are true. A false condition takes precedence over errors in others.
@@ -140,8 +176,8 @@ fn label_requirement((key, operator, values): (&str, Operator, &[String])) -> Op
     match operator {
         Operator::In => Some(json!({"key": key, "operator": "In", "values": values})),
         Operator::NotIn => Some(json!({"key": key, "operator": "NotIn", "values": values})),
-        Operator::Exists => Some(json!({"key": key, "operator": "Exists"})),
-        Operator::DoesNotExist => Some(json!({"key": key, "operator": "DoesNotExist"})),
+        Operator::Exists => Some(json!({"key": key, "operator": "Exists", "values": []})),
+        Operator::DoesNotExist => Some(json!({"key": key, "operator": "DoesNotExist", "values": []})),
         Operator::Gt | Operator::Lt => None,
     }
 }

@@ -131,13 +131,16 @@ async fn authorized_by_webhook(dir: &Path, failure_policy: &str) -> (Cluster, Re
     let (config, requests) = webhook(dir, |spec| match spec["user"].as_str().unwrap() {
         "kim" => json!({"allowed": true}),
         "system:node:denied" => json!({"allowed": false, "denied": true, "reason": "not today"}),
+        "system:node:both" => json!({"allowed": true, "denied": true}),
+        "system:node:unsure" => json!({"allowed": false, "reason": "no policy"}),
         "system:node:breaks" | "breaks" => Value::Null,
         _ => json!({"allowed": false}),
     })
     .await;
     let webhook = json!({"timeout": "20s", "subjectAccessReviewVersion": "v1", "failurePolicy": failure_policy,
         "unauthorizedTTL": "10m", "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": config},
-        "matchConditionSubjectAccessReviewVersion": "v1", "matchConditions": [{"expression": "has(request.resourceAttributes)"}]});
+        "matchConditionSubjectAccessReviewVersion": "v1", "matchConditions": [{"expression": "has(request.resourceAttributes)"},
+            {"expression": "request.resourceAttributes.namespace != 'a' && !('b' in request.groups)"}]});
     (start_with_webhook(dir, &webhook).await, requests)
 }
 
@@ -173,7 +176,8 @@ async fn an_authorization_webhook_allows_denies_or_leaves_it_to_the_next() {
     );
     assert_eq!(cluster.admin().await.get("/api/v1/services").await.code, 200);
     assert_eq!(requests.lock().len(), 4, "each response is cached");
-    assert_eq!(requests.lock()[0]["spec"]["resourceAttributes"]["verb"], "list");
+    let attributes = json!({"verb": "list", "version": "v1", "resource": "services"});
+    assert_eq!(requests.lock()[0]["spec"]["resourceAttributes"], attributes);
     assert_eq!(
         [lists_services(&cluster, "system:node:breaks").await, lists_services(&cluster, "breaks").await],
         [200, 500]
@@ -183,6 +187,11 @@ async fn an_authorization_webhook_allows_denies_or_leaves_it_to_the_next() {
     let response =
         cluster.admin().await.post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &review).await;
     assert_eq!(response.json()["status"], json!({"allowed": false, "denied": true, "reason": "not today"}));
+    assert_eq!(lists_services(&cluster, "system:node:both").await, 500);
+
+    let mut node = cluster.as_user("system:node:unsure", &["system:nodes"]).await;
+    let response = node.get("/api/v1/namespaces/b/secrets/s").await;
+    assert!(response.message().contains("no policy\n"), "{}", response.message());
 }
 
 #[tokio::test]
