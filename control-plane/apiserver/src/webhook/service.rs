@@ -98,8 +98,13 @@ fn addresses(
     }
     let known = items(&spec["ports"]).find(|candidate| candidate["port"] == *port);
     let known = known.ok_or_else(|| ResolveError::NoPort { name: name.clone(), port: *port })?;
-    let ready: Vec<_> =
-        slices.iter().flat_map(|slice| ready_endpoints(namespace, slice, text(&known["name"]))).collect();
+    let of_slice = |slice: &Value| ready_endpoints(namespace, slice, text(&known["name"]));
+    // A dual-stack backend may listen only on the Service's primary IP family.
+    let primary = slices.iter().filter(|slice| slice["addressType"] == spec["ipFamilies"][0]);
+    let mut ready: Vec<_> = primary.flat_map(of_slice).collect();
+    if ready.is_empty() {
+        ready = slices.iter().flat_map(of_slice).collect();
+    }
     if ready.is_empty() { Err(ResolveError::NoEndpoints(name.clone())) } else { Ok(ready) }
 }
 
@@ -150,5 +155,16 @@ mod tests {
         assert_eq!(ask(&service, 1), Err("no service port 1 found for service \"s\"".into()));
         let external = json!({"spec": {"type": "ExternalName", "externalName": "h.io"}});
         assert_eq!(ask(&external, 443), Ok(vec![at("h.io", 443, None)]));
+    }
+
+    #[test]
+    fn the_primary_ip_family_is_preferred() {
+        let service = json!({"spec": {"ipFamilies": ["IPv6", "IPv4"], "ports": [{"port": 443}]}});
+        let slices = [("IPv4", "10.0.0.1"), ("IPv6", "fd00::1")].map(|(family, address)| {
+            json!({"addressType": family, "ports": [{"port": 443}], "endpoints": [{"addresses": [address]}]})
+        });
+        let wanted = Service { namespace: "d".into(), name: "s".into(), port: 443 };
+        let host = |slices: &[Value]| addresses(&wanted, &service, slices).unwrap().remove(0).host;
+        assert_eq!([host(&slices), host(&slices[..1])], ["fd00::1", "10.0.0.1"]);
     }
 }
