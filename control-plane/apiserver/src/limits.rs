@@ -570,8 +570,12 @@ pub const AUDIT_SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Backoff for an audit webhook batch. Jitter would shorten the outage that the attempts can bridge.
 pub const AUDIT_RETRY: Policy = Policy::exact(Duration::from_secs(1), Duration::MAX);
 
-/// Maximum attempts before an audit webhook batch is dropped: about one minute in total.
-pub const AUDIT_ATTEMPTS_MAX: u32 = 7;
+/// Maximum attempts before an audit webhook batch is dropped: about two minutes in total, so that any outage
+/// within upstream's 81 seconds loses no events.
+pub const AUDIT_ATTEMPTS_MAX: u32 = 8;
+
+/// The duration above which an audit event reports the latency of its request, as upstream.
+pub const AUDIT_SLOW_REQUEST: Duration = Duration::from_millis(500);
 
 /// Maximum length of the user agent in an audit event, as upstream.
 pub const USER_AGENT_BYTES_MAX: usize = 1024;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{Reason, Status};
+use api::{Reason, Status, status::Details};
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
@@ -136,7 +136,9 @@ pub struct ResponseStatus {
     pub(super) message: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<Reason>,
-    code: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) details: Option<Box<Details>>,
+    pub(super) code: u16,
 }
 
 impl ResponseStatus {
@@ -150,9 +152,11 @@ impl ResponseStatus {
         Self { status: Some("Failure"), message: message.to_owned(), code, ..Self::default() }
     }
 
-    /// Converts an API error, including its reason.
+    /// Converts an API status, including its reason and details.
     pub fn of(status: &Status) -> Self {
-        Self { reason: status.reason, ..Self::failure(status.code, &status.message) }
+        let outcome = Some(if status.status == "Success" { "Success" } else { "Failure" });
+        let (reason, details) = (status.reason, status.details.clone());
+        Self { status: outcome, reason, details, ..Self::failure(status.code, &status.message) }
     }
 }
 
@@ -214,6 +218,7 @@ impl Event {
             serde_json::to_string(&self).expect("strings, numbers and JSON values always serialize");
         if text.len() > limits::AUDIT_EVENT_BYTES_MAX {
             (self.request_object, self.response_object) = (None, None);
+            self.response_status.iter_mut().for_each(|status| status.details = None);
             self.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
             text = serde_json::to_string(&self).expect("strings and numbers always serialize");
         }

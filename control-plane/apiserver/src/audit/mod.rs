@@ -58,6 +58,9 @@ use crate::{
 /// The status code recorded when the client disconnects before the response. Proxies log the same code.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 
+/// Upstream's annotation for the duration of a slow request.
+const TOTAL_LATENCY: &str = "apiserver.latency.k8s.io/total";
+
 /// Audit configuration. Auditing is disabled unless a log or a webhook is configured.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
@@ -276,7 +279,7 @@ impl Auditor {
             is_secret: AtomicBool::new(what.is_secret()),
             is_over: false,
         };
-        if entry.decision.records(Stage::RequestReceived) {
+        if entry.decision.records(Stage::RequestReceived) && !entry.has_failed_authentication() {
             self.emit(entry.event());
         }
         entry
@@ -350,6 +353,10 @@ impl Entry<'_> {
         self.objects.clone()
     }
 
+    fn has_failed_authentication(&self) -> bool {
+        self.sender.caller.user.is_empty()
+    }
+
     /// Whether the authorizers have allowed the request.
     fn is_allowed(&self) -> bool {
         self.authorization.get().is_some_and(authz::Decision::is_allowed)
@@ -377,6 +384,9 @@ impl Entry<'_> {
         // and webhooks can quote the object.
         if self.is_secret.load(Ordering::Relaxed) && self.is_allowed() {
             outcome.message.clear();
+            outcome.details.iter_mut().for_each(|details| details.causes.clear());
+        } else if let Some(failure) = failure.filter(|_| self.objects.records_response()) {
+            self.objects.record_response_value(serde_json::json!(failure));
         }
         self.outcome = Some(outcome);
         self.finish(code);
@@ -416,10 +426,22 @@ impl Entry<'_> {
             }
             self.decision.level = Level::Metadata;
         }
-        let stage = if std::thread::panicking() { Stage::Panic } else { Stage::ResponseComplete };
-        if self.decision.records(stage) {
-            let mut event = self.event();
+        // Upstream's stages: detection rules for exec match `ResponseStarted`, even if the request is denied.
+        let stages: &[Stage] = if std::thread::panicking() {
+            &[Stage::Panic]
+        } else if self.has_failed_authentication() {
+            &[Stage::ResponseStarted]
+        } else if self.what.is_long_running() {
+            &[Stage::ResponseStarted, Stage::ResponseComplete]
+        } else {
+            &[Stage::ResponseComplete]
+        };
+        for &stage in stages.iter().filter(|stage| self.decision.records(**stage)) {
+            let (mut event, took) = (self.event(), self.started.elapsed());
             event.stage = stage;
+            if stage == Stage::ResponseComplete && took > limits::AUDIT_SLOW_REQUEST {
+                event.annotations.insert(TOTAL_LATENCY.to_owned(), go_duration::format(took));
+            }
             self.auditor.emit(event);
         }
     }

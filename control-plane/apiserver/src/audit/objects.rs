@@ -9,7 +9,7 @@ use registry::AuditAnnotations;
 use serde_json::Value;
 
 use super::{
-    event::{Event, TRUNCATED},
+    event::{Event, ResponseStatus, TRUNCATED},
     policy::Level,
 };
 
@@ -30,6 +30,8 @@ struct Pair {
     named: [String; 4],
     sent: Option<Value>,
     response: Option<Value>,
+    /// The `Status` with which a successful request responded.
+    success: Option<api::Status>,
     is_cut: bool,
 }
 
@@ -77,6 +79,13 @@ impl Objects {
         }
     }
 
+    /// Records the `Status` with which a successful request responds.
+    pub fn record_success(&self, status: &api::Status) {
+        if let Some(state) = &self.0 {
+            state.objects.lock().success = Some(status.clone());
+        }
+    }
+
     /// Whether response objects are recorded.
     pub fn records_response(&self) -> bool {
         self.0.as_ref().is_some_and(|state| state.level >= Level::RequestResponse)
@@ -107,6 +116,11 @@ impl Objects {
             {
                 permit.clone_from(known);
             }
+        }
+        if let (Some(outcome), Some(success)) = (&mut event.response_status, &objects.success) {
+            let code = outcome.code;
+            *outcome = ResponseStatus::of(success);
+            outcome.code = code;
         }
         event.request_object.clone_from(&objects.sent);
         event.response_object.clone_from(&objects.response);

@@ -145,3 +145,40 @@ fn the_last_address_is_the_real_one() {
     let origin = Origin::new(&http::Uri::from_static("/"), &headers, Some(([4, 4, 4, 4], 1).into()));
     assert_eq!(origin.source_ips(), ["1.1.1.1", "2.2.2.2", "3.3.3.3", "4.4.4.4"]);
 }
+
+#[tokio::test]
+async fn a_denied_exec_has_both_response_stages() {
+    let path = format!("{PODS}/p/exec");
+    let events =
+        recorded(Options::default(), Method::POST, &path, |entry| _ = entry.complete(403, None)).await;
+    let stages: Vec<_> = events.iter().map(|event| event["stage"].as_str().unwrap()).collect();
+    assert_eq!(stages, ["ResponseStarted", "ResponseComplete"]);
+}
+
+#[tokio::test]
+async fn a_status_is_recorded_with_its_details_and_latency() {
+    let dir = tempfile::tempdir().unwrap();
+    let policy = dir.path().join("policy");
+    std::fs::write(&policy, "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: RequestResponse}]}")
+        .unwrap();
+    let options = Options { policy_file: Some(policy), ..Options::default() };
+    let pods = api::GroupResource { group: String::new(), resource: "pods".into() };
+    let failed = recorded(options.clone(), Method::POST, PODS, |mut entry| {
+        entry.started -= Duration::from_secs(1);
+        entry.complete(404, Some(&Status::not_found(&pods, "p")));
+    })
+    .await;
+    assert_eq!(failed[1]["responseStatus"]["details"]["name"], "p");
+    assert_eq!(failed[1]["responseObject"]["kind"], "Status");
+    assert!(failed[1]["annotations"][TOTAL_LATENCY].is_string());
+    let deleted = recorded(options, Method::DELETE, &format!("{PODS}/p"), |entry| {
+        entry.objects().record_success(&Status::success(&pods, "p", "u"));
+        entry.complete(200, None);
+    })
+    .await;
+    let status = &deleted[1]["responseStatus"];
+    assert_eq!(
+        json!([status["status"], status["code"], status["details"]["uid"]]),
+        json!(["Success", 200, "u"])
+    );
+}

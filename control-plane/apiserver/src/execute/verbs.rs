@@ -220,7 +220,10 @@ impl Authorized<'_> {
                 let deletion = registry.delete(caller, &target, body, &options).await?;
                 let warnings = deletion.warnings;
                 match deletion.deleted {
-                    Deleted::Gone(status) => Object::new(200, &status, warnings)?,
+                    Deleted::Gone(status) => {
+                        audit.record_success(&status);
+                        Object::new(200, &status, warnings)?
+                    }
                     Deleted::Terminating(json) if waits => Object { code: 202, json, warnings },
                     Deleted::Terminating(json) | Deleted::Removed(json) => {
                         Object { code: 200, json, warnings }
