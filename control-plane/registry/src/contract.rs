@@ -234,6 +234,9 @@ pub struct WatchOptions {
     /// Determines when this watch receives its periodic bookmarks. Watches with the same value receive them
     /// at the same time, so one client's bookmarks can be batched in a single network write.
     pub bookmark_phase: Option<u64>,
+    /// When the caller will end the watch. With `bookmarks`, a bookmark is sent shortly before, so that the
+    /// client resumes from a recent resource version.
+    pub timeout: Option<std::time::Duration>,
 }
 
 /// The type of a watch event, relative to the watch's selectors.

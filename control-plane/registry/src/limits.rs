@@ -130,6 +130,8 @@ pub const CACHE_FILL_MAX: Duration = Duration::from_secs(30);
 pub const STORE_REQUEST_MAX: Duration = Duration::from_secs(20);
 /// Interval between watch bookmarks, as upstream.
 pub const BOOKMARK_PERIOD: Duration = Duration::from_secs(60);
+/// How long before its timeout a watch receives its last bookmark, as upstream.
+pub const BOOKMARK_LEAD: Duration = Duration::from_secs(2);
 /// How long a request for an unknown resource waits for CRDs that are cached but not yet served.
 pub const DEFINITIONS_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Maximum attempts to look up the default service account of a new namespace during admission.

@@ -244,6 +244,7 @@ async fn open(
         // The initial bookmark tells a controller that has just won leader election that its informers are up
         // to date.
         starts_with_bookmark: true,
+        timeout: None,
         bookmark_phase: Some(
             BuildHasherDefault::<DefaultHasher>::default().hash_one(&call.requester.caller.user),
         ),

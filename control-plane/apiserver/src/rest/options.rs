@@ -114,6 +114,7 @@ pub fn watch(query: &Query) -> Result<Watch, Status> {
         send_initial_events: requested.unwrap_or(names_no_moment),
         starts_with_bookmark: false,
         bookmark_phase: None,
+        timeout: None,
     };
     Ok(Watch { options, from_now: names_no_moment && requested == Some(false) })
 }

@@ -42,7 +42,8 @@ pub async fn watch(
     let lifetime = lifetime(context)?;
     let mut writer =
         Writer::new(Arc::clone(&handler.frames), context, row, wanted, options.send_initial_events)?;
-    let events = authorized.watch(options, from_now).await?;
+    let events =
+        authorized.watch(registry::WatchOptions { timeout: Some(lifetime), ..options }, from_now).await?;
     let (closing, revoked) = (context.lifecycle.closing.clone(), authorized.until_revoked());
     // Always end the watch without an error event, so that client-go resumes it, using its latest bearer
     // token, instead of relisting.

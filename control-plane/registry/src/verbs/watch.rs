@@ -13,6 +13,7 @@ use super::{
 use crate::{
     Resource,
     contract::{Encoded, Event, EventKind, WatchOptions, WatchStream},
+    limits,
     storage::{Change, Queued, Subscription, WatchStart, behind, codec, selection::Selection, too_old},
 };
 
@@ -81,6 +82,8 @@ struct Watcher {
     past: Unsent<Arc<Change>>,
     queue: tokio::sync::mpsc::Receiver<Arc<Queued>>,
     bookmarks: Option<Interval>,
+    /// When the last bookmark before the watch's timeout is due.
+    last_bookmark_at: Option<Instant>,
     /// The revision of a pending bookmark, which is sent once all events up to that revision have been
     /// delivered.
     due: Option<i64>,
@@ -110,8 +113,11 @@ impl Watcher {
             .filter(|(_, object)| selection.matches(object))
             .map(|(_, object)| Arc::clone(object))
             .collect();
+        let until_last = options.timeout.and_then(|timeout| timeout.checked_sub(limits::BOOKMARK_LEAD));
+        let last_bookmark_at = until_last.and_then(|delay| Instant::now().checked_add(delay));
         let bookmarks = options.bookmarks.then(|| {
             let first = options.bookmark_phase.map_or(period, |phase| core.until_tick(period, phase));
+            let first = first.min(until_last.unwrap_or(Duration::MAX));
             let mut interval = tokio::time::interval_at(Instant::now() + first, period);
             interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
             interval
@@ -130,6 +136,7 @@ impl Watcher {
             past: Unsent::new(past, |change| change.object.json.len()),
             queue,
             bookmarks,
+            last_bookmark_at,
             due: (options.bookmarks && options.starts_with_bookmark && snapshot.is_none())
                 .then_some(revision),
             delivered: revision,
@@ -175,7 +182,7 @@ impl Watcher {
             let change = tokio::select! {
                 biased;
                 queued = self.queue.recv() => queued.and_then(|queued| queued.change()),
-                () = tick(&mut self.bookmarks) => {
+                () = tick(&mut self.bookmarks, self.last_bookmark_at) => {
                     // All changes up to this revision are already queued, and the queue is drained before the
                     // bookmark is sent.
                     self.due = Some(self.core.storage.applied_revision().max(self.delivered));
@@ -221,10 +228,13 @@ impl Watcher {
     }
 }
 
-async fn tick(interval: &mut Option<Interval>) {
-    match interval {
-        Some(interval) => _ = interval.tick().await,
-        None => std::future::pending().await,
+/// Waits until a bookmark is due, and moves the next one forward to `last_at` if that is sooner.
+async fn tick(interval: &mut Option<Interval>, last_at: Option<Instant>) {
+    let Some(interval) = interval else { return std::future::pending().await };
+    interval.tick().await;
+    let now = Instant::now();
+    if let Some(last_at) = last_at.filter(|at| now < *at && *at < now + interval.period()) {
+        interval.reset_at(last_at);
     }
 }
 

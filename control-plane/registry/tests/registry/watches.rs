@@ -212,3 +212,18 @@ async fn a_stalled_watch_discards_its_unsent_objects_and_a_slow_one_does_not() {
     assert!(stalled.next().await.unwrap().unwrap_err().is(Reason::Expired));
     assert!(resumed.next().await.is_none(), "the client can resume again");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_bookmark_precedes_the_timeout() {
+    let world = world().await;
+    for (timeout_s, expected) in [(10, vec![8]), (90, vec![60, 88])] {
+        let timeout = Some(std::time::Duration::from_secs(timeout_s));
+        let options = WatchOptions { bookmarks: true, timeout, ..Default::default() };
+        let mut watch = world.watch("configmaps", options).await.unwrap();
+        let since = tokio::time::Instant::now();
+        for at_s in expected {
+            assert_eq!(next(&mut watch).await.0, EventKind::Bookmark);
+            assert_eq!(since.elapsed().as_secs(), at_s);
+        }
+    }
+}
