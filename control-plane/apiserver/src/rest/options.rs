@@ -22,7 +22,8 @@ pub fn list(query: &Query) -> Result<ListOptions, Status> {
     let options = ListOptions {
         label_selector: query.text("labelSelector"),
         field_selector: query.text("fieldSelector"),
-        limit,
+        // As upstream's watch cache, return everything to a client that accepts any version.
+        limit: if query.text("resourceVersion") == "0" { 0 } else { limit },
         continue_token: query.text("continue"),
         resource_version: query.text("resourceVersion"),
         resource_version_match: query.text("resourceVersionMatch"),
@@ -294,5 +295,14 @@ mod tests {
     fn the_query_of_a_deletion_can_have_preconditions() {
         let options = delete(&Query::parse("uid=a&resourceVersion=1"), None).unwrap();
         assert_eq!(options, json!({"preconditions": {"resourceVersion": "1", "uid": "a"}}));
+    }
+
+    #[test]
+    fn a_list_at_any_version_is_not_paginated() {
+        for (query, limit) in
+            [("limit=5", 5), ("limit=5&resourceVersion=7", 5), ("limit=5&resourceVersion=0", 0)]
+        {
+            assert_eq!(list(&Query::parse(query)).unwrap().limit, limit, "{query}");
+        }
     }
 }
