@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::{
     claim::{self, Claimant},
-    template::{is_same, template_hash},
+    template::{is_same, is_same_with_defaults, template_hash},
     writes::if_found,
 };
 
@@ -27,6 +27,8 @@ pub(crate) struct History {
     pub(crate) newest: Arc<ControllerRevision>,
     /// All other revisions, oldest first.
     pub(crate) older: Vec<Arc<ControllerRevision>>,
+    /// The owner's new `status.collisionCount`.
+    pub(crate) collisions: i32,
 }
 
 impl History {
@@ -62,16 +64,25 @@ pub(crate) fn hash(revision: &ControllerRevision) -> &str {
 }
 
 /// Finds or creates the revision for the current template, and ensures that it has the highest number.
+/// `collisions` is the owner's `status.collisionCount`.
 pub(crate) async fn sync<O: Object>(
     client: &Client,
     revisions: &Informer<ControllerRevision>,
     claimant: Claimant<'_, O, ControllerRevision>,
     wanted: &PodTemplateSpec,
+    collisions: Option<i32>,
 ) -> Result<History, Error> {
     let (owner, mut known) = (claimant.owner, claimant.claim(client, revisions).await?);
     known.sort_by_key(|r| (r.revision, refs::name(&**r).to_owned()));
     let highest = known.last().and_then(|r| r.revision).unwrap_or(0);
-    let newest = match known.iter().rposition(|revision| records(revision, wanted)) {
+    let mut collisions = collisions.unwrap_or(0);
+    // An upgrade can add defaults to the owner's template, but not to the opaque copy in its revision.
+    let predates_defaults = || {
+        let latest = template(known.last()?)?;
+        is_same_with_defaults(&latest, wanted).then(|| known.len() - 1)
+    };
+    let index = known.iter().rposition(|revision| records(revision, wanted)).or_else(predates_defaults);
+    let newest = match index {
         Some(index) => {
             let found = known.remove(index);
             if found.revision.unwrap_or(0) < highest {
@@ -87,9 +98,9 @@ pub(crate) async fn sync<O: Object>(
                 found
             }
         }
-        None => Arc::new(create(client, owner, wanted, highest.saturating_add(1)).await?),
+        None => Arc::new(create(client, owner, wanted, highest.saturating_add(1), &mut collisions).await?),
     };
-    Ok(History { newest, older: known })
+    Ok(History { newest, older: known, collisions })
 }
 
 async fn create<O: Object>(
@@ -97,10 +108,11 @@ async fn create<O: Object>(
     owner: &O,
     wanted: &PodTemplateSpec,
     number: i64,
+    collisions: &mut i32,
 ) -> Result<ControllerRevision, Error> {
     let mut refused = None;
-    for collisions in 0..COLLISIONS_MAX {
-        let revision = new_revision(owner, wanted, number, collisions);
+    for _ in 0..COLLISIONS_MAX {
+        let revision = new_revision(owner, wanted, number, *collisions);
         match client.create(&revision).await {
             Err(error) if error.is_already_exists() => {
                 let found: ControllerRevision =
@@ -109,6 +121,7 @@ async fn create<O: Object>(
                 if records(&found, wanted) {
                     return Ok(found);
                 }
+                *collisions = collisions.saturating_add(1);
                 refused = Some(error);
             }
             other => return other,

@@ -40,6 +40,9 @@ pub const EXPECTATION_RECHECK: Duration = Duration::from_secs(5);
 /// How long updates of starting and terminating pods are batched while more are expected. Upstream's Job
 /// controller batches for one second.
 pub const PROGRESS_DELAY: Duration = Duration::from_millis(250);
+/// Requeue delay for a StatefulSet that waits for the garbage collector to delete a claim, in case the claim
+/// loses its owner instead.
+pub(crate) const STALE_CLAIM_RECHECK: Duration = Duration::from_secs(5);
 /// Maximum endpoints per EndpointSlice. Matches upstream's default.
 pub const SLICE_ENDPOINTS: usize = 100;
 /// Requeue delay for a Service that has a pod whose node does not exist, in case the node is new.

@@ -1,8 +1,8 @@
 //! Pod template comparison and hashing.
 
-use api::quantity;
+use api::{GroupVersionKind, quantity, schema};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The label on a Deployment's ReplicaSets. It is ignored when comparing templates.
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
@@ -31,6 +31,18 @@ pub(crate) fn is_same(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
         tree
     };
     images(a).eq(images(b)) && metadata(a) == metadata(b) && (a.spec == b.spec || by_value(a) == by_value(b))
+}
+
+/// Like [`is_same`], after applying the API's static defaults to both templates.
+pub(crate) fn is_same_with_defaults(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
+    let defaulted = |template: &PodTemplateSpec| -> Option<PodTemplateSpec> {
+        let table = schema::Table::builtin();
+        let kind = table.kind(&GroupVersionKind::from_api_version("v1", "PodTemplate"))?;
+        let mut object = json!({"template": template});
+        schema::apply_defaults(table, kind, &mut object);
+        api::json::from_value(object["template"].take()).ok()
+    };
+    images(a).eq(images(b)) && defaulted(a).zip(defaulted(b)).is_some_and(|(a, b)| is_same(&a, &b))
 }
 
 fn images(template: &PodTemplateSpec) -> impl Iterator<Item = Option<&str>> {
@@ -90,8 +102,6 @@ fn is_empty(value: &Value) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -85,6 +85,14 @@ impl Cluster {
         }
     }
 
+    /// A cluster in which only one controller runs.
+    async fn only(controller: &str) -> Self {
+        let cluster = Self::without_leader().await;
+        let all = crate::all(Options { root_ca: "PEM".into(), ..Options::default() }).unwrap();
+        cluster.controllers.start(all.into_iter().find(|plugin| plugin.name() == controller).unwrap());
+        cluster
+    }
+
     /// Starts a fake kubelet that binds pods, marks them ready, and removes terminating pods.
     fn with_kubelet(self) -> Self {
         let (mut revisions, client) = (self.objects.revisions(), self.client.clone());

@@ -26,9 +26,10 @@ use crate::{
 impl Controller {
     pub(super) async fn apply(&self, key: &ObjectKey, set: &DaemonSet) -> Result<After, Error> {
         let spec = &set.spec;
+        let claimant = Claimant::new(set, &spec.selector);
+        let collisions = set.status.as_ref().and_then(|status| status.collision_count);
         let history =
-            history::sync(&self.client, &self.revisions, Claimant::new(set, &spec.selector), &spec.template)
-                .await?;
+            history::sync(&self.client, &self.revisions, claimant, &spec.template, collisions).await?;
         let hash = history::hash(&history.newest).to_owned();
         // A finalizer can keep a deleted duplicate indefinitely.
         let mut older = history.older.iter().filter(|revision| !refs::is_terminating(&***revision));
@@ -39,6 +40,9 @@ impl Controller {
         let PlanInputs { nodes, pods, rest, live } = self.examine(key, set, &hash);
         let pods = Claimant::new(set, &spec.selector).claim_among(&self.client, pods).await?;
         let mut plan = plan::plan(set, &nodes, &pods, rest, &hash, clock::now());
+        if history.collisions > 0 {
+            plan.status.collision_count = Some(history.collisions);
+        }
         if set.status.as_ref() != Some(&plan.status) {
             self.client
                 .update_status(&DaemonSet { status: Some(plan.status.clone()), ..set.clone() })

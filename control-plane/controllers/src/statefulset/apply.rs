@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     claim::Claimant,
-    history,
+    history, limits,
     podcontrol::error_message,
     pods::{self, Pod},
     writes::if_found,
@@ -29,10 +29,14 @@ impl Controller {
         let is_transferable =
             |revision: &ControllerRevision| refs::controller_of(&revision.metadata).is_none();
         let claimant = Claimant { is_transferable, ..Claimant::new(set, &spec.selector) };
-        let history = history::sync(&self.client, &self.revisions, claimant, &spec.template).await?;
-        // Pods cannot be created from a revision that no longer exists.
+        let collisions = set.status.as_ref().and_then(|status| status.collision_count);
+        let history =
+            history::sync(&self.client, &self.revisions, claimant, &spec.template, collisions).await?;
         let mut known = set.clone();
-        known.status.get_or_insert_default().current_revision.take_if(|name| history.find(name).is_none());
+        let status = known.status.get_or_insert_default();
+        status.collision_count = Some(history.collisions);
+        // Pods cannot be created from a revision that no longer exists.
+        status.current_revision.take_if(|name| history.find(name).is_none());
         let plan = plan::plan(&known, all, refs::name(&*history.newest), clock::now());
         self.write_status(set, &plan.status).await?;
         // Update claim owners first, because a pod's claims may have to be deleted with it.
@@ -42,7 +46,12 @@ impl Controller {
         for doomed in plan.delete.iter().filter(|pod| pods::is_terminal(pod)) {
             self.delete(set, doomed).await?;
         }
+        let mut after = pods::recheck(all, spec.min_ready_seconds.unwrap_or(0));
         for (ordinal, revision) in &plan.create {
+            if self.has_stale_claim(set, *ordinal) {
+                after = After::Delay(limits::STALE_CLAIM_RECHECK);
+                continue;
+            }
             let recorded = history.find(revision).and_then(|found| history::template(found));
             let template = recorded.unwrap_or_else(|| spec.template.clone());
             self.create(set, &template, *ordinal, revision).await?;
@@ -62,7 +71,14 @@ impl Controller {
         let mut live: BTreeSet<String> = all.iter().filter_map(label).collect();
         live.extend(plan.status.current_revision.clone());
         history::prune(&self.client, &history, &live, spec.revision_history_limit).await?;
-        Ok(pods::recheck(all, spec.min_ready_seconds.unwrap_or(0)))
+        Ok(after)
+    }
+
+    /// Returns whether a claim of this ordinal awaits garbage collection after a scale-down.
+    fn has_stale_claim(&self, set: &StatefulSet, ordinal: i32) -> bool {
+        let name = format!("{}-{ordinal}", refs::name(set));
+        let find = |claim: String| self.claims.find(refs::namespace(set), &claim);
+        pod::claim_names(set, ordinal).filter_map(find).any(|claim| claims::is_stale(set, &name, &claim))
     }
 
     /// Keeps the counts of a terminating StatefulSet current.
@@ -93,10 +109,6 @@ impl Controller {
     ) -> Result<(), Error> {
         let wanted = pod::pod(set, template, ordinal, revision);
         let (name, owner) = (refs::name(&wanted), refs::name(set));
-        let find = |claim: String| self.claims.find(refs::namespace(set), &claim);
-        if pod::claim_names(set, ordinal).filter_map(find).any(|claim| claims::is_stale(set, name, &claim)) {
-            return Err(Error::internal("create pod", name, "a claim belongs to its predecessor"));
-        }
         self.create_claims(set, ordinal, name).await?;
         match self.client.create(&wanted).await {
             Ok(created) => {

@@ -179,6 +179,35 @@ async fn an_update_waits_while_a_pod_cannot_be_created() {
     assert_eq!(cluster.pods().await.len(), 2);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_new_default_keeps_the_revision_and_a_name_collision_is_counted() {
+    let cluster = Cluster::only("statefulset").await;
+    cluster.create_db().await;
+    let first = cluster.db_after_a_second().await.update_revision.unwrap();
+    let defaulted = json!({"spec": {"template": {"spec": {"dnsPolicy": "ClusterFirst"}}}});
+    cluster.api::<StatefulSet>().merge("db", &defaulted).await.unwrap();
+    assert_eq!(cluster.db_after_a_second().await.update_revision.unwrap(), first);
+
+    cluster.api::<StatefulSet>().merge("db", &image("two")).await.unwrap();
+    let second = cluster.db_after_a_second().await.update_revision.unwrap();
+    cluster.api::<ControllerRevision>().merge(&second, &json!({"data": image("other")})).await.unwrap();
+    assert_eq!(cluster.db_after_a_second().await.collision_count, Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_claim_delays_only_its_own_pod_in_a_parallel_set() {
+    let cluster = Cluster::only("statefulset").await;
+    let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": "earlier"});
+    let metadata = json!({"name": "data-db-0", "namespace": "ns", "ownerReferences": [owner]});
+    cluster.create::<PersistentVolumeClaim>(json!({"metadata": metadata})).await;
+    let mut spec = db(2, json!([]));
+    spec["podManagementPolicy"] = json!("Parallel");
+    spec["persistentVolumeClaimRetentionPolicy"] = json!({"whenScaled": "Delete"});
+    cluster.add::<StatefulSet>("db", spec).await;
+    cluster.db_after_a_second().await;
+    assert_eq!(cluster.pods().await.iter().map(client::refs::name).collect::<Vec<_>>(), ["db-1"]);
+}
+
 fn db(replicas: i32, containers: Value) -> Value {
     json!({"replicas": replicas, "serviceName": "db", "selector": {"matchLabels": {"app": "db"}},
         "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {}}],
