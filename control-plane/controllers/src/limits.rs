@@ -126,6 +126,9 @@ pub const DEPENDENTS_LIST_PAUSE: Duration = Duration::from_secs(60);
 pub const CYCLE_OBJECTS_MAX: usize = 1_000;
 /// Maximum node CIDRs per cluster CIDR. Bounds the allocation bitmap.
 pub const NODE_CIDRS_MAX: u128 = 1 << 16;
+/// Interval at which a pending claim's event is renewed, so that it stays accurate and does not expire. Matches
+/// upstream.
+pub(crate) const PENDING_CLAIM_RECHECK: Duration = Duration::from_secs(15);
 /// Maximum pending volume removals per node. Each uses about 100 bytes of the Node's 256 KiB annotation
 /// limit.
 pub const REMOVED_VOLUMES: usize = 1_000;

@@ -1,6 +1,7 @@
 //! Integration tests against an in-memory API server, with a fake kubelet that only marks pods as ready.
 
 mod attachments;
+mod binding;
 mod bootstrap_tokens;
 mod certificates;
 mod decoding;

@@ -1,5 +1,6 @@
 //! Applies PV and PVC plans. Every write is conditional on the observed version of its object.
 
+use api::quantity::Quantity;
 use client::{
     Error, Object, ObjectKey, refs,
     volumes::{
@@ -126,11 +127,14 @@ impl Controller {
             wanted["capacity"] = json!(spec.and_then(|spec| spec.capacity.as_ref()));
             // The node has not expanded the volume yet.
             let before = volume.and_then(|volume| annotation(&volume.metadata, PRE_RESIZE_CAPACITY));
-            if let Some(before) = before {
+            if let Some(before) = before.filter(|size| size.parse::<Quantity>().is_ok()) {
                 wanted["capacity"] = json!({"storage": before});
             }
-            wanted["currentVolumeAttributesClassName"] =
-                json!(spec.and_then(|spec| spec.volume_attributes_class_name.as_ref()));
+            // After the first binding, this field belongs to the resizer.
+            if phase_of_claim(claim) != "Lost" {
+                wanted["currentVolumeAttributesClassName"] =
+                    json!(spec.and_then(|spec| spec.volume_attributes_class_name.as_ref()));
+            }
         }
         let present = serde_json::to_value(&claim.status).unwrap_or_default();
         let is_there = |(key, value): (&String, &Value)| present.get(key).unwrap_or(&Value::Null) == value;
@@ -183,19 +187,15 @@ impl Controller {
     }
 
     async fn release(&self, volume: &PersistentVolume, reclaim: Reclaim) -> Result<(), Error> {
-        if matches!(phase_of_volume(volume), "Released" | "Failed") && reclaim == Reclaim::Wait {
+        if phase_of_volume(volume) == "Failed" {
             return Ok(());
         }
-        match reclaim {
-            Reclaim::Wait => self.put_phase(volume, "Released", "").await.map(|_| ()),
-            Reclaim::Fail(planned_event) => {
-                if phase_of_volume(volume) != "Failed" {
-                    self.put_phase(volume, "Failed", &planned_event.message).await?;
-                    self.report(volume, &planned_event);
-                }
-                Ok(())
-            }
+        let volume = self.put_phase(volume, "Released", "").await?;
+        if let Reclaim::Fail(planned_event) = reclaim {
+            self.put_phase(&volume, "Failed", &planned_event.message).await?;
+            self.report(&volume, &planned_event);
         }
+        Ok(())
     }
 
     async fn unbind(&self, volume: &PersistentVolume) -> Result<(), Error> {

@@ -31,6 +31,9 @@ use crate::{
     storage::{Item, claim_key, volume_of},
 };
 
+/// Index of volumes by the claim that their `claimRef` names.
+const BY_CLAIM_REF: &str = "claimRef";
+
 struct Controller {
     client: Client,
     recorder: Recorder,
@@ -65,13 +68,15 @@ pub(crate) fn start(context: &Context, _: &Options) {
         written_volumes: Written::default(),
     };
     controller.pods.add_index(pods::BY_CLAIM, pods::claims);
+    controller
+        .volumes
+        .add_index(BY_CLAIM_REF, |volume| claim_key(volume).iter().map(ToString::to_string).collect());
     controller.claims.on_change({
-        let queue = queue.clone();
+        let (queue, volumes) = (queue.clone(), controller.volumes.clone());
         move |change| {
             queue.add(Item::Claim(change.key()));
-            let volume = change.object().spec.as_ref().and_then(|spec| spec.volume_name.as_deref());
-            if let (None, Some(volume)) = (&change.new, volume) {
-                queue.add(Item::Volume(ObjectKey::cluster(volume)));
+            for volume in volumes.by_index(BY_CLAIM_REF, &change.key().to_string()) {
+                queue.add(Item::Volume(ObjectKey::of(&volume.metadata)));
             }
         }
     });
@@ -79,7 +84,11 @@ pub(crate) fn start(context: &Context, _: &Options) {
         let (queue, claims) = (queue.clone(), controller.claims.clone());
         move |change| {
             queue.add(Item::Volume(change.key()));
-            affected_claims(change, &claims).into_iter().for_each(|key| queue.add(Item::Claim(key)));
+            let previous = change.old.as_deref().and_then(claim_key);
+            affected_claims(change, &claims)
+                .into_iter()
+                .chain(previous)
+                .for_each(|key| queue.add(Item::Claim(key)));
         }
     });
     controller.classes.on_change({
@@ -135,6 +144,9 @@ impl Reconcile for Controller {
             Item::Claim(key) => {
                 if let Some(claim) = self.claims.get(key) {
                     self.apply_claim(key, &claim).await?;
+                    if !matching::is_fully_bound(&claim) {
+                        return Ok(After::Delay(limits::PENDING_CLAIM_RECHECK));
+                    }
                 }
             }
             Item::Volume(key) => {
