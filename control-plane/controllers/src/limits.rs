@@ -136,6 +136,12 @@ pub const REMOVED_VOLUMES: usize = 1_000;
 pub const GROWN_VOLUMES: usize = 500;
 /// Retry delay for a node that has reached its limit of pending volume operations.
 pub const REMOVED_VOLUMES_RECHECK: Duration = Duration::from_secs(30);
+/// Interval between `FailedAttachVolume` events for an attachment that is unanswered or failing. Matches
+/// upstream's timeout.
+pub(crate) const ATTACH_TIMEOUT: Duration = Duration::from_secs(120);
+/// Polling interval for an attached volume whose PersistentVolume or binding is gone, because changes to its
+/// pods and attachments can no longer be traced to it.
+pub(crate) const UNBOUND_VOLUME_RECHECK: Duration = Duration::from_secs(10);
 /// How long to wait for an unready node to unmount an unneeded volume before force-detaching it. Matches
 /// upstream.
 pub const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(360);

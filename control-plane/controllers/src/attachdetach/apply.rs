@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use client::{Error, ObjectKey, attachments, clock, driver::After, refs};
+use client::{Error, ObjectKey, attachments, clock, refs};
 use k8s_openapi::{
     api::{
-        core::v1::{AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume},
+        core::v1::{AttachedVolume, Node},
         storage::v1::{VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec},
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -14,7 +14,7 @@ use serde_json::json;
 use tracing::info;
 
 use super::{
-    BY_VOLUME, Controller,
+    Controller, Usage,
     plan::{self, Host, State, Step, World},
 };
 use crate::{limits, pods::Pod, writes::if_found};
@@ -23,72 +23,81 @@ use crate::{limits, pods::Pod, writes::if_found};
 type PodsByNode = BTreeMap<String, Vec<Arc<Pod>>>;
 
 /// The volume being reconciled.
-struct Subject<'a> {
+pub(super) struct Subject<'a> {
     /// The unique volume name used in Node status.
-    name: &'a str,
-    volume: &'a PersistentVolume,
-    source: &'a CSIPersistentVolumeSource,
+    pub(super) name: &'a str,
+    pub(super) driver: &'a str,
+    pub(super) handle: &'a str,
 }
 
 impl Subject<'_> {
-    fn attachment(&self, node: &str) -> String {
-        attachments::attachment_name(&self.source.driver, &self.source.volume_handle, node)
+    pub(super) fn attachment(&self, node: &str) -> String {
+        attachments::attachment_name(self.driver, self.handle, node)
     }
 }
 
+/// A change to a node's `status.volumesAttached`.
+#[derive(Clone, Copy, PartialEq)]
+enum Listing {
+    Add,
+    /// Remove the volume, or fail if the node uses it.
+    RemoveIfUnused,
+    Remove,
+}
+
 impl Controller {
+    /// Returns the time until the next timeout, if one is running.
     pub(super) async fn apply(
         &self,
-        name: &str,
-        volume: &PersistentVolume,
-        source: &CSIPersistentVolumeSource,
-        wanted: &PodsByNode,
-    ) -> Result<After, Error> {
-        let subject = Subject { name, volume, source };
-        let present = self.existing_attachments(&subject);
+        subject: &Subject<'_>,
+        usage: &Usage,
+        present: &BTreeMap<String, State>,
+        reported: &[String],
+    ) -> Result<Option<Duration>, Error> {
+        let (name, wanted) = (subject.name, &usage.pods);
         self.unwanted
             .lock()
             .retain(|(of, node), _| of != name || present.contains_key(node) && !wanted.contains_key(node));
         self.refused.lock().retain(|(of, node)| of != name || wanted.contains_key(node));
         let host = |node: &str| self.nodes.by_name(node).map(|node| Host::of(&node, name));
-        let world = World { wanted, present: &present, is_shared: plan::is_shared(volume) };
-        let unmount_timeout = limits::UNMOUNT_TIMEOUT;
-        let mut after = After::Change;
-        for (node, step) in plan::plan(&world, host, |node| self.unwanted_for(name, node), unmount_timeout) {
+        // A volume that no pod needs is only detached, which requires no PersistentVolume.
+        let volume = usage.volume.as_deref().map_or("", refs::name);
+        let is_shared = usage.volume.as_deref().is_some_and(plan::is_shared);
+        let world = World { wanted, present, reported, is_shared };
+        let mut waits = Vec::new();
+        for (node, step) in
+            plan::plan(&world, host, |node| self.unwanted_for(name, node), limits::UNMOUNT_TIMEOUT)
+        {
             let pods = wanted.get(&node).map_or(&[][..], Vec::as_slice);
             match step {
-                Step::Attach => self.attach(&subject, &node).await?,
+                Step::Attach => self.attach(subject, volume, &node).await?,
                 Step::ReportAttached => {
-                    if self.report_attached(&subject, &node, true).await? {
-                        let text =
-                            format!("AttachVolume.Attach succeeded for volume {:?}", refs::name(volume));
+                    if self.report(subject, &node, Listing::Add).await? {
+                        let text = format!("AttachVolume.Attach succeeded for volume {volume:?}");
                         pods.iter().for_each(|pod| {
                             self.recorder.normal(&**pod, "SuccessfulAttachVolume", text.clone())
                         });
                     }
                 }
-                Step::Detach => self.detach(&subject, &node).await?,
-                Step::Wait => after = After::Delay(unmount_timeout),
-                Step::MultiAttach(holders) => self.refuse(&subject, &node, pods, &holders, wanted),
+                Step::Detach => self.detach(subject, &node).await?,
+                Step::ReportDetached => {
+                    self.report(subject, &node, Listing::Remove).await?;
+                }
+                Step::Wait(left) => waits.push(left),
+                Step::MultiAttach(holders) => {
+                    if self.refused.lock().insert((name.to_owned(), node.clone())) {
+                        self.refuse(volume, pods, &holders, wanted);
+                    }
+                }
                 Step::Failed(why) => {
-                    let text =
-                        format!("AttachVolume.Attach failed for volume {:?} : {why}", refs::name(volume));
+                    let text = format!("AttachVolume.Attach failed for volume {volume:?} : {why}");
                     pods.iter()
                         .for_each(|pod| self.recorder.warning(&**pod, "FailedAttachVolume", text.clone()));
+                    waits.push(limits::ATTACH_TIMEOUT);
                 }
             }
         }
-        Ok(after)
-    }
-
-    /// Returns this controller's VolumeAttachments by node, ignoring those created by other clients.
-    fn existing_attachments(&self, subject: &Subject<'_>) -> BTreeMap<String, State> {
-        let volumes = self.volumes.by_index(super::BY_NAME, subject.name);
-        let all =
-            volumes.iter().flat_map(|volume| self.attachments.by_index(BY_VOLUME, refs::name(&**volume)));
-        let is_ours =
-            |each: &Arc<VolumeAttachment>| refs::name(&**each) == subject.attachment(&each.spec.node_name);
-        all.filter(is_ours).map(|each| (each.spec.node_name.clone(), State::of(&each))).collect()
+        Ok(waits.into_iter().min())
     }
 
     /// Returns how long the volume has been attached to the node without a pod that needs it.
@@ -98,12 +107,11 @@ impl Controller {
         Duration::try_from(now.duration_since(since)).unwrap_or_default()
     }
 
-    async fn attach(&self, subject: &Subject<'_>, node: &str) -> Result<(), Error> {
-        let volume = refs::name(subject.volume);
+    async fn attach(&self, subject: &Subject<'_>, volume: &str, node: &str) -> Result<(), Error> {
         let attachment = VolumeAttachment {
             metadata: ObjectMeta { name: Some(subject.attachment(node)), ..ObjectMeta::default() },
             spec: VolumeAttachmentSpec {
-                attacher: subject.source.driver.clone(),
+                attacher: subject.driver.to_owned(),
                 node_name: node.to_owned(),
                 source: VolumeAttachmentSource {
                     persistent_volume_name: Some(volume.to_owned()),
@@ -127,10 +135,10 @@ impl Controller {
     }
 
     async fn detach(&self, subject: &Subject<'_>, node: &str) -> Result<(), Error> {
-        self.report_attached(subject, node, false).await?;
+        self.report(subject, node, Listing::RemoveIfUnused).await?;
         let name = subject.attachment(node);
         if if_found(self.client.all::<VolumeAttachment>().delete(&name).await)?.is_some() {
-            info!(volume = refs::name(subject.volume), node, "requested volume detachment");
+            info!(volume = subject.name, node, "requested volume detachment");
         }
         Ok(())
     }
@@ -138,12 +146,8 @@ impl Controller {
     /// Adds the volume to or removes it from the node's `status.volumesAttached`, and returns whether that
     /// changed anything. If the node updated its status meanwhile, for example to mark the volume in use
     /// again, the write conflicts and the check is repeated.
-    async fn report_attached(
-        &self,
-        subject: &Subject<'_>,
-        node: &str,
-        is_attached: bool,
-    ) -> Result<bool, Error> {
+    async fn report(&self, subject: &Subject<'_>, node: &str, listing: Listing) -> Result<bool, Error> {
+        let is_attached = listing == Listing::Add;
         let turn = {
             let mut turns = self.node_locks.lock();
             turns.retain(|_, turn| Arc::strong_count(turn) > 1);
@@ -156,7 +160,7 @@ impl Controller {
             if host.is_reported_attached == is_attached {
                 return Ok(false);
             }
-            if !is_attached
+            if listing == Listing::RemoveIfUnused
                 && !host.can_detach(self.unwanted_for(subject.name, node), limits::UNMOUNT_TIMEOUT)
             {
                 let why = "the volume is in use on the node again";
@@ -179,22 +183,12 @@ impl Controller {
         Ok(false)
     }
 
-    /// Records a Multi-Attach event once for each waiting pod.
-    fn refuse(
-        &self,
-        subject: &Subject<'_>,
-        node: &str,
-        pods: &[Arc<Pod>],
-        holders: &[String],
-        wanted: &PodsByNode,
-    ) {
-        if !self.refused.lock().insert((subject.name.to_owned(), node.to_owned())) {
-            return;
-        }
+    /// Records a Multi-Attach event for each waiting pod.
+    fn refuse(&self, volume: &str, pods: &[Arc<Pod>], holders: &[String], wanted: &PodsByNode) {
         let others: Vec<Arc<Pod>> =
             holders.iter().filter_map(|node| wanted.get(node)).flatten().cloned().collect();
         for pod in pods {
-            let text = plan::multi_attach_message(refs::name(subject.volume), pod, &others);
+            let text = plan::multi_attach_message(volume, pod, &others);
             self.recorder.warning(&**pod, "FailedAttachVolume", text);
         }
     }

@@ -5,6 +5,9 @@
 //! Owns VolumeAttachments, which the driver's `external-attacher` acts on, and the `status.volumesAttached`
 //! of Nodes. Reconciles one volume at a time across all nodes. PersistentVolumes with the same handle count
 //! as one volume.
+//!
+//! A volume is identified by its driver and handle, so it can outlive its PersistentVolume and its claim. A
+//! pod that once needed the volume keeps it until the pod stops, even if those objects are force-deleted.
 
 mod apply;
 mod plan;
@@ -16,7 +19,7 @@ use std::{
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Permissions, Queue, Written, attachments,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue, Written, attachments, clock,
     driver::{After, Reconcile},
     events::Recorder,
     refs,
@@ -28,6 +31,7 @@ use k8s_openapi::api::{
 };
 use parking_lot::Mutex;
 
+use self::{apply::Subject, plan::State};
 use crate::{
     Options,
     catalog::READ,
@@ -45,6 +49,19 @@ const BY_NAME: &str = "attached name";
 const BY_VOLUME: &str = "volume";
 /// Index of VolumeAttachments by node.
 const BY_NODE: &str = "node";
+/// Index of Nodes by the names in `status.volumesAttached`.
+const BY_ATTACHED: &str = "attached volume";
+
+/// What the last reconcile of a volume found. Kept while the volume is needed or attached.
+#[derive(Clone, Default)]
+struct Usage {
+    /// The pods that need the volume, by node name.
+    pods: BTreeMap<String, Vec<Arc<Pod>>>,
+    /// The PersistentVolume through which they use it.
+    volume: Option<Arc<PersistentVolume>>,
+    /// The nodes that have or may get a VolumeAttachment.
+    nodes: BTreeSet<String>,
+}
 
 struct Controller {
     client: Client,
@@ -56,6 +73,8 @@ struct Controller {
     nodes: Informer<Node>,
     drivers: Informer<CSIDriver>,
     written: Written,
+    /// By unique volume name.
+    usages: Mutex<HashMap<String, Usage>>,
     /// When each attachment stopped being needed by any pod.
     unwanted: Mutex<HashMap<AttachmentKey, Timestamp>>,
     /// Attachments whose pods have already received a Multi-Attach event.
@@ -77,13 +96,14 @@ pub(crate) fn start(context: &Context, _: &Options) {
     let controller = Controller {
         client: context.client.clone(),
         recorder: context.recorder("attachdetach-controller"),
-        pods: context.informers.get(),
+        pods: pods::follow(&context.informers),
         claims: context.informers.get(),
         volumes: context.informers.get(),
         attachments: context.informers.get(),
         nodes: context.informers.get(),
         drivers: context.informers.get(),
         written: Written::default(),
+        usages: Mutex::default(),
         unwanted: Mutex::default(),
         refused: Mutex::default(),
         node_locks: Mutex::default(),
@@ -96,6 +116,10 @@ pub(crate) fn start(context: &Context, _: &Options) {
         attachment.spec.source.persistent_volume_name.clone().into_iter().collect()
     });
     controller.attachments.add_index(BY_NODE, |attachment| vec![attachment.spec.node_name.clone()]);
+    controller.nodes.add_index(BY_ATTACHED, |node| {
+        let attached = node.status.iter().flat_map(|status| status.volumes_attached.iter().flatten());
+        attached.map(|each| each.name.clone()).collect()
+    });
     listen(&controller, &queue);
     context.controller_with_queue("attachdetach", queue).run(controller);
 }
@@ -110,15 +134,19 @@ fn listen(controller: &Controller, queue: &Queue<String>) {
             source.into_iter().for_each(|source| queue.add(attachments::name_of(source)));
         }
     };
-    controller.pods.on_change({
+    let by_pod = {
         let (claims, by_volume) = (controller.claims.clone(), by_volume.clone());
-        move |change| {
-            for key in pods::claims(change.object()) {
+        move |pod: &Pod| {
+            for key in pods::claims(pod) {
                 let (namespace, name) = key.split_once('/').unwrap_or_default();
                 let claim = claims.find(namespace, name);
                 claim.as_deref().and_then(volume_of).into_iter().for_each(&by_volume);
             }
         }
+    };
+    controller.pods.on_change({
+        let by_pod = by_pod.clone();
+        move |change| change.old.iter().chain(&change.new).for_each(|pod| by_pod(pod))
     });
     controller.claims.on_change({
         let by_volume = by_volume.clone();
@@ -149,11 +177,18 @@ fn listen(controller: &Controller, queue: &Queue<String>) {
         }
     });
     controller.nodes.on_change({
-        let (queue, present) = (queue.clone(), controller.attachments.clone());
+        let (queue, present, pods) = (queue.clone(), controller.attachments.clone(), controller.pods.clone());
         move |change| {
             let states = [&change.old, &change.new].map(|node| node.as_deref().map(relevant_state));
             if states[0] == states[1] {
                 return;
+            }
+            let is_managed =
+                states.each_ref().map(|state| state.as_ref().is_some_and(|(_, host)| host.is_managed));
+            if is_managed == [false, true] {
+                for pod in pods.by_index(pods::BY_NODE, refs::name(&**change.object())) {
+                    by_pod(&pod);
+                }
             }
             let named = states.into_iter().flatten().flat_map(|(volumes, _)| volumes);
             named.collect::<BTreeSet<String>>().into_iter().for_each(|name| queue.add(name));
@@ -185,29 +220,77 @@ impl Reconcile for Controller {
         if !self.written.is_seen(&ObjectKey::cluster(name), self.attachments.revision()) {
             return Ok(After::Delay(limits::EXPECTATION_RECHECK));
         }
+        // Node status can also list volumes that are not CSI volumes.
+        let Some((driver, handle)) =
+            name.strip_prefix("kubernetes.io/csi/").and_then(|id| id.split_once('^'))
+        else {
+            return Ok(After::Change);
+        };
         let volumes = self.volumes.by_index(BY_NAME, name);
-        let Some(first) = volumes.first() else { return Ok(After::Change) };
-        let Some(source) = source(first) else { return Ok(After::Change) };
-        let mut wanted = BTreeMap::new();
-        if attachments::requires_attach(self.drivers.by_name(&source.driver).as_deref()) {
-            volumes.iter().for_each(|volume| self.add_wanted(volume, &mut wanted));
+        let known = self.usages.lock().get(name).cloned().unwrap_or_default();
+        let mut usage = Usage::default();
+        let mut is_unbound = volumes.is_empty();
+        if attachments::requires_attach(self.drivers.by_name(driver).as_deref()) {
+            volumes.iter().for_each(|volume| self.add_users(volume, &mut usage));
+            is_unbound |= self.keep_users(&known, &mut usage);
         }
-        self.apply(name, first, source, &wanted).await
+        let reported: Vec<String> = self
+            .nodes
+            .by_index(BY_ATTACHED, name)
+            .iter()
+            .map(|node| refs::name(&**node).to_owned())
+            .collect();
+        let subject = Subject { name, driver, handle };
+        let listed =
+            volumes.iter().flat_map(|volume| self.attachments.by_index(BY_VOLUME, refs::name(&**volume)));
+        let nodes =
+            listed.map(|each| each.spec.node_name.clone()).chain(known.nodes).chain(reported.iter().cloned());
+        // Looking attachments up by name ignores those that other clients created.
+        let present: BTreeMap<String, State> = nodes
+            .filter_map(|node| {
+                let attachment = self.attachments.by_name(&subject.attachment(&node))?;
+                Some((node, State::of(&attachment, clock::now())))
+            })
+            .collect();
+        usage.nodes = present.keys().chain(usage.pods.keys()).cloned().collect();
+        if usage.nodes.is_empty() {
+            self.usages.lock().remove(name);
+        } else {
+            self.usages.lock().insert(name.clone(), usage.clone());
+        }
+        let wait = self.apply(&subject, &usage, &present, &reported).await?;
+        let poll = (is_unbound && !usage.nodes.is_empty()).then_some(limits::UNBOUND_VOLUME_RECHECK);
+        Ok(wait.into_iter().chain(poll).min().map_or(After::Change, After::Delay))
     }
 }
 
 impl Controller {
-    /// Adds the pods that need the volume to `wanted`, by node.
-    fn add_wanted(&self, volume: &PersistentVolume, wanted: &mut BTreeMap<String, Vec<Arc<Pod>>>) {
-        let Some(key) = claim_key(volume) else { return };
-        let claim = self.claims.get(&key);
-        if claim.is_none_or(|claim| volume_of(&claim) != Some(refs::name(volume))) {
-            return;
-        }
-        for pod in self.pods.by_index(pods::BY_CLAIM, &key.to_string()) {
-            if plan::needs_volumes(&pod) {
-                wanted.entry(pods::node_name(&pod).to_owned()).or_default().push(pod);
+    /// Adds the pods that need the volume through its current binding.
+    fn add_users(&self, volume: &Arc<PersistentVolume>, usage: &mut Usage) {
+        let Some(claim) = claim_key(volume).and_then(|key| self.claims.get(&key)) else { return };
+        for pod in self.pods.by_index(pods::BY_CLAIM, &ObjectKey::of(&claim.metadata).to_string()) {
+            if plan::needs_volumes(&pod) && plan::may_use(&pod, &claim, volume) {
+                usage.volume.get_or_insert_with(|| volume.clone());
+                usage.pods.entry(pods::node_name(&pod).to_owned()).or_default().push(pod);
             }
         }
+    }
+
+    /// Adds the earlier users that still run although their binding is gone. Returns whether there are any.
+    fn keep_users(&self, known: &Usage, usage: &mut Usage) -> bool {
+        let bound: HashSet<String> =
+            usage.pods.values().flatten().map(|pod| refs::uid(&**pod).to_owned()).collect();
+        let mut has_kept = false;
+        for earlier in known.pods.values().flatten().filter(|pod| !bound.contains(refs::uid(&***pod))) {
+            if let Some(pod) = self.pods.get(&ObjectKey::of(&earlier.metadata))
+                && pod.metadata.uid == earlier.metadata.uid
+                && plan::needs_volumes(&pod)
+            {
+                usage.volume = usage.volume.take().or_else(|| known.volume.clone());
+                usage.pods.entry(pods::node_name(&pod).to_owned()).or_default().push(pod);
+                has_kept = true;
+            }
+        }
+        has_kept
     }
 }

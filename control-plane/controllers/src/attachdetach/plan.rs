@@ -7,12 +7,17 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use client::{attachments, refs, volumes::annotation};
+use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume},
+    core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
     storage::v1::VolumeAttachment,
 };
 
-use crate::pods::{self, Pod};
+use crate::{
+    limits,
+    pods::{self, Pod},
+    storage::volume_of,
+};
 
 /// A node's state with respect to one volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -49,14 +54,16 @@ impl Host {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum State {
     Attached,
-    /// The driver is attaching the volume, or is retrying after the given error.
-    Pending(Option<String>),
+    /// The driver has this much time left to attach the volume.
+    Pending(Duration),
+    /// The driver reported this error or did not respond in time. It can still succeed.
+    Failed(String),
     /// The attachment is being deleted.
     Detaching,
 }
 
 impl State {
-    pub(super) fn of(attachment: &VolumeAttachment) -> Self {
+    pub(super) fn of(attachment: &VolumeAttachment, now: Timestamp) -> Self {
         let status = attachment.status.as_ref();
         if refs::is_terminating(attachment) {
             return Self::Detaching;
@@ -64,8 +71,17 @@ impl State {
         if status.is_some_and(|status| status.attached) {
             return Self::Attached;
         }
-        let error = status.and_then(|status| status.attach_error.as_ref());
-        Self::Pending(error.map(|error| error.message.clone().unwrap_or_default()))
+        if let Some(error) = status.and_then(|status| status.attach_error.as_ref()) {
+            return Self::Failed(error.message.clone().unwrap_or_default());
+        }
+        let created = attachment.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
+        let age = Duration::try_from(now.duration_since(created)).unwrap_or_default();
+        match limits::ATTACH_TIMEOUT.saturating_sub(age) {
+            Duration::ZERO => {
+                Self::Failed(format!("the attacher of {} has not responded", attachment.spec.attacher))
+            }
+            left => Self::Pending(left),
+        }
     }
 }
 
@@ -78,9 +94,10 @@ pub(super) enum Step {
     ReportAttached,
     /// Remove the volume from the Node status, then delete the VolumeAttachment.
     Detach,
-    /// The node still uses a volume that no pod needs. Recheck when its status changes or the timeout
-    /// expires.
-    Wait,
+    /// Remove the volume from the Node status, because its VolumeAttachment no longer exists.
+    ReportDetached,
+    /// Recheck after this time, when an attachment or an unmount times out.
+    Wait(Duration),
     /// The volume is exclusive and already attached to these nodes.
     MultiAttach(Vec<String>),
     /// The driver failed to attach the volume and will retry.
@@ -93,6 +110,8 @@ pub(super) struct World<'a> {
     pub(super) wanted: &'a BTreeMap<String, Vec<Arc<Pod>>>,
     /// Existing attachments by node.
     pub(super) present: &'a BTreeMap<String, State>,
+    /// The nodes that list the volume in `status.volumesAttached`.
+    pub(super) reported: &'a [String],
     /// The volume can be attached to several nodes.
     pub(super) is_shared: bool,
 }
@@ -107,20 +126,27 @@ pub(super) fn plan(
 ) -> Vec<(String, Step)> {
     // The machine of a deleted Node may still write to the volume, like that of an unready one.
     let deleted = Host { is_using: true, ..Host::default() };
-    let mut steps = Vec::new();
+    let outdated = world.reported.iter().filter(|node| !world.present.contains_key(*node));
+    let mut steps: Vec<_> = outdated.map(|node| (node.clone(), Step::ReportDetached)).collect();
     for (node, state) in world.present {
         let found = host(node);
         let step = match state {
             State::Detaching => None,
             _ if !world.wanted.contains_key(node) => {
-                let goes = found.unwrap_or(deleted).can_detach(unwanted(node), unmount_timeout);
-                Some(if goes { Step::Detach } else { Step::Wait })
+                let unwanted = unwanted(node);
+                if found.unwrap_or(deleted).can_detach(unwanted, unmount_timeout) {
+                    Some(Step::Detach)
+                } else {
+                    unmount_timeout.checked_sub(unwanted).map(Step::Wait)
+                }
             }
             State::Attached => found.filter(|host| !host.is_reported_attached).map(|_| Step::ReportAttached),
-            State::Pending(error) => error.clone().map(Step::Failed),
+            State::Pending(left) => Some(Step::Wait(*left)),
+            State::Failed(why) => Some(Step::Failed(why.clone())),
         };
         steps.extend(step.map(|step| (node.clone(), step)));
     }
+    // An attachment that is failing also counts, because the driver may have attached the volume anyway.
     let mut holders: Vec<String> = world.present.keys().cloned().collect();
     for node in world.wanted.keys().filter(|node| !world.present.contains_key(*node)) {
         if !host(node).is_some_and(|host| host.is_managed) {
@@ -144,14 +170,17 @@ pub(super) fn is_shared(volume: &PersistentVolume) -> bool {
 
 /// Returns whether a pod needs its volumes: it is scheduled and has not terminated.
 pub(super) fn needs_volumes(pod: &Pod) -> bool {
-    let statuses = pod
-        .status
-        .iter()
-        .flat_map(|status| status.init_container_statuses.iter().chain(&status.container_statuses).flatten());
-    let runs = |state: &pods::ContainerState| state.terminated.is_none() && state.waiting.is_none();
-    let mut states = statuses.filter_map(|status| status.state.as_ref());
-    let is_over = pods::is_terminal(pod) || refs::is_terminating(pod) && !states.any(runs);
-    !pods::node_name(pod).is_empty() && !is_over
+    !pods::node_name(pod).is_empty() && !pods::has_stopped(pod)
+}
+
+/// Returns whether the claim gives the pod access to the volume. Both sides of the binding must agree, and an
+/// ephemeral claim must belong to the pod.
+pub(super) fn may_use(pod: &Pod, claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
+    let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    reference.and_then(|reference| reference.uid.as_deref()) == Some(refs::uid(claim))
+        && volume_of(claim) == Some(refs::name(volume))
+        && claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound")
+        && pods::references(pod, claim)
 }
 
 /// Builds the Multi-Attach error message, without naming pods in other namespaces.
@@ -196,7 +225,7 @@ mod tests {
     ) {
         let wanted = wanted.iter().map(|node| ((*node).to_owned(), vec![pod("p", json!({}))])).collect();
         let present = present.iter().map(|(node, state)| ((*node).to_owned(), state.clone())).collect();
-        let world = World { wanted: &wanted, present: &present, is_shared };
+        let world = World { wanted: &wanted, present: &present, reported: &[], is_shared };
         let steps = plan(&world, |_| Some(host), |_| Duration::ZERO, TIMEOUT);
         let expect: Vec<_> = expect.iter().map(|(node, step)| ((*node).to_owned(), step.clone())).collect();
         assert_eq!(steps, expect);
@@ -209,18 +238,12 @@ mod tests {
         let using = Host { is_using: true, ..reported };
         check(&["a"], &[], false, host, &[("a", Step::Attach)]);
         check(&["a"], &[], false, Host::default(), &[]);
-        check(&["a"], &[("a", State::Pending(None))], false, host, &[]);
-        check(
-            &["a"],
-            &[("a", State::Pending(Some("no".into())))],
-            false,
-            host,
-            &[("a", Step::Failed("no".into()))],
-        );
+        check(&["a"], &[("a", State::Pending(TIMEOUT))], false, host, &[("a", Step::Wait(TIMEOUT))]);
+        check(&["a"], &[("a", State::Failed("no".into()))], false, host, &[("a", Step::Failed("no".into()))]);
         check(&["a"], &[("a", State::Attached)], false, host, &[("a", Step::ReportAttached)]);
         check(&["a"], &[("a", State::Attached)], false, reported, &[]);
         check(&[], &[("a", State::Attached)], false, reported, &[("a", Step::Detach)]);
-        check(&[], &[("a", State::Attached)], false, using, &[("a", Step::Wait)]);
+        check(&[], &[("a", State::Attached)], false, using, &[("a", Step::Wait(TIMEOUT))]);
         // A new attachment would have the same name as the one being deleted, so the controller waits for the
         // deletion to finish.
         check(&["a"], &[("a", State::Detaching)], false, host, &[]);
@@ -251,8 +274,8 @@ mod tests {
         assert!(!silent.can_detach(TIMEOUT / 2, TIMEOUT) && silent.can_detach(TIMEOUT, TIMEOUT));
         assert!(Host { is_out_of_service: true, ..using }.can_detach(Duration::ZERO, TIMEOUT));
         let present = BTreeMap::from([("a".to_owned(), State::Attached)]);
-        let world = World { wanted: &BTreeMap::new(), present: &present, is_shared: false };
-        for (unwanted, step) in [(TIMEOUT / 2, Step::Wait), (TIMEOUT, Step::Detach)] {
+        let world = World { wanted: &BTreeMap::new(), present: &present, reported: &[], is_shared: false };
+        for (unwanted, step) in [(TIMEOUT / 3, Step::Wait(TIMEOUT * 2 / 3)), (TIMEOUT, Step::Detach)] {
             assert_eq!(plan(&world, |_| None, |_| unwanted, TIMEOUT), [("a".to_owned(), step)]);
         }
     }
@@ -271,8 +294,46 @@ mod tests {
         assert!(!needs_volumes(&pod("p", json!({"status": {"phase": "Succeeded"}}))));
         assert!(needs_volumes(&pod("p", json!({"metadata": ending, "status": running}))));
         assert!(!needs_volumes(&pod("p", json!({"metadata": ending, "status": ended}))));
-        let initializing = json!({"initContainerStatuses": running["containerStatuses"]});
-        assert!(needs_volumes(&pod("p", json!({"metadata": ending, "status": initializing}))));
+        for list in ["initContainerStatuses", "ephemeralContainerStatuses"] {
+            let status = json!({list: running["containerStatuses"]});
+            assert!(needs_volumes(&pod("p", json!({"metadata": ending, "status": status}))), "{list}");
+        }
+    }
+
+    #[test]
+    fn an_unanswered_attachment_times_out() {
+        let attachment = json!({"metadata": {"creationTimestamp": "1970-01-01T00:00:00Z"},
+            "spec": {"attacher": "d", "nodeName": "a", "source": {}}});
+        let attachment = serde_json::from_value(attachment).unwrap();
+        let after = |seconds| State::of(&attachment, Timestamp::from_second(seconds).unwrap());
+        assert_eq!(after(100), State::Pending(Duration::from_secs(20)));
+        assert!(matches!(after(120), State::Failed(_)));
+    }
+
+    #[test]
+    fn a_pod_gets_only_the_volume_of_its_own_bound_claim() {
+        let volume = json!({"metadata": {"name": "disk"}, "spec": {"claimRef": {"uid": "c"}}});
+        let volume = serde_json::from_value(volume).unwrap();
+        let named = json!({"name": "x", "persistentVolumeClaim": {"claimName": "p-v"}});
+        let ephemeral = json!({"name": "v", "ephemeral": {}});
+        for (source, uid, phase, owner, expect) in [
+            (&named, "c", "Bound", "other", true),
+            (&named, "recreated", "Bound", "p", false),
+            (&named, "c", "Pending", "p", false),
+            (&ephemeral, "c", "Bound", "p", true),
+            (&ephemeral, "c", "Bound", "other", false),
+        ] {
+            let owner =
+                json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": owner, "controller": true});
+            let claim = json!({"metadata": {"name": "p-v", "uid": uid, "ownerReferences": [owner]},
+                "spec": {"volumeName": "disk"}, "status": {"phase": phase}});
+            let pod = pod("p", json!({"metadata": {"uid": "p"}, "spec": {"volumes": [source]}}));
+            assert_eq!(
+                may_use(&pod, &serde_json::from_value(claim.clone()).unwrap(), &volume),
+                expect,
+                "{source} {claim}"
+            );
+        }
     }
 
     #[test]

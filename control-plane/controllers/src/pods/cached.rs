@@ -117,6 +117,7 @@ pub(crate) struct PodStatus {
     pub(crate) pod_ips: Option<Vec<PodIP>>,
     pub(crate) container_statuses: Option<List<ContainerStatus>>,
     pub(crate) init_container_statuses: Option<List<ContainerStatus>>,
+    pub(crate) ephemeral_container_statuses: Option<List<ContainerStatus>>,
     pub(crate) resource_claim_statuses: Option<Vec<PodResourceClaimStatus>>,
     pub(crate) extended_resource_claim_status: Option<Box<PodExtendedResourceClaimStatus>>,
 }

@@ -14,7 +14,7 @@ use client::{
     volumes::ephemeral_claim,
 };
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::PodCondition;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PodCondition};
 use serde_json::{Value, json};
 
 pub(crate) use self::{
@@ -112,6 +112,24 @@ pub(crate) fn claims(pod: &Pod) -> Vec<String> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let claims = volumes.filter_map(|volume| claim_of(pod, volume));
     claims.map(|name| ObjectKey::new(refs::namespace(pod), &name).to_string()).collect()
+}
+
+/// Returns whether the pod has finished, or is terminating and has no running container.
+pub(crate) fn has_stopped(pod: &Pod) -> bool {
+    let lists = pod.status.iter().flat_map(|status| {
+        [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
+    });
+    let mut states = lists.flatten().flatten().filter_map(|status| status.state.as_ref());
+    let runs = |state: &ContainerState| state.terminated.is_none() && state.waiting.is_none();
+    is_terminal(pod) || refs::is_terminating(pod) && !states.any(runs)
+}
+
+/// Returns whether one of the pod's volumes names the claim, or is an ephemeral volume whose claim it is.
+pub(crate) fn references(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.filter(|volume| claim_of(pod, volume).as_deref() == Some(refs::name(claim))).any(|volume| {
+        volume.persistent_volume_claim.is_some() || refs::is_controlled_by(&claim.metadata, refs::uid(pod))
+    })
 }
 
 /// Returns the name of the PVC that backs a pod's volume.

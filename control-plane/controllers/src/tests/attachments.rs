@@ -1,5 +1,7 @@
 //! Tests of CSI volume attachment and detachment.
 
+use std::time::Duration;
+
 use client::attachments;
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
@@ -14,7 +16,11 @@ const VOLUME: &str = "kubernetes.io/csi/d^disk";
 impl Cluster {
     /// Starts a cluster with two nodes and a volume that can be attached to only one.
     async fn with_disk() -> Self {
-        let cluster = Self::start().await;
+        Self::start().await.add_disk().await
+    }
+
+    async fn add_disk(self) -> Self {
+        let cluster = self;
         for name in ["n1", "n2"] {
             let managed = json!({attachments::MANAGED: "true"});
             let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
@@ -23,7 +29,7 @@ impl Cluster {
         }
         let claim = json!({"metadata": {"name": "data", "namespace": "ns",
             "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
-            "spec": {"volumeName": "disk", "accessModes": ["ReadWriteOnce"]}});
+            "spec": {"volumeName": "disk", "accessModes": ["ReadWriteOnce"]}, "status": {"phase": "Bound"}});
         let claim: PersistentVolumeClaim = cluster.create(claim).await;
         let reference = json!({"name": "data", "namespace": "ns", "uid": claim.metadata.uid});
         let spec = json!({"accessModes": ["ReadWriteOnce"], "claimRef": reference,
@@ -78,7 +84,7 @@ async fn volume_moves_after_the_previous_node_unmounts_it() {
 
     cluster.end_pod("one").await;
     // Keep this sleep short. The test node sends no heartbeats, so a long wait would mark it as lost.
-    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
     assert!(cluster.attachment("n1").await.is_some(), "the node still uses it");
     cluster.merge_status::<Node>("", "n1", json!({"volumesInUse": []})).await;
     cluster.attach("n2").await;
@@ -99,4 +105,48 @@ async fn a_node_out_of_service_loses_its_volumes_at_once() {
     cluster.end_pod("one").await;
     let gone = async |c: &Cluster| c.attachment("n1").await.is_none().then_some(());
     cluster.wait("the attachment to go", gone).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_stays_attached_until_its_pod_ends_even_without_its_claim_and_persistent_volume() {
+    let cluster = Cluster::only("attachdetach").await.add_disk().await;
+    cluster.create_user("one", "n1").await;
+    cluster.attach("n1").await;
+    cluster.api::<PersistentVolumeClaim>().delete("data").await.unwrap();
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    cluster.client.all::<PersistentVolume>().delete("disk").await.unwrap();
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert!(cluster.attachment("n1").await.is_some() && cluster.is_reported_attached("n1").await);
+    cluster.end_pod("one").await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert!(cluster.attachment("n1").await.is_none() && !cluster.is_reported_attached("n1").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_attachment_is_removed_from_the_node_status() {
+    let cluster = Cluster::only("attachdetach").await.add_disk().await;
+    cluster.create_user("one", "n1").await;
+    cluster.attach("n1").await;
+    cluster.merge_status::<Node>("", "n1", json!({"volumesInUse": [VOLUME]})).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(cluster.is_reported_attached("n1").await);
+    let name = attachments::attachment_name("d", "disk", "n1");
+    cluster.client.all::<VolumeAttachment>().delete(&name).await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(cluster.attachment("n1").await.is_some() && !cluster.is_reported_attached("n1").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_registers_after_its_pod_gets_the_persistent_volume_of_that_pod() {
+    let cluster = Cluster::only("attachdetach").await.add_disk().await;
+    let released =
+        json!({"metadata": {"name": "a-released"}, "spec": {"csi": {"driver": "d", "volumeHandle": "disk"}}});
+    cluster.create::<PersistentVolume>(released).await;
+    cluster.create_user("one", "n3").await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    cluster
+        .create::<Node>(json!({"metadata": {"name": "n3", "annotations": {attachments::MANAGED: "true"}}}))
+        .await;
+    let attachment = cluster.wait("the attachment", async |c| c.attachment("n3").await).await;
+    assert_eq!(attachment.spec.source.persistent_volume_name.as_deref(), Some("disk"));
 }
