@@ -175,6 +175,23 @@ async fn expansion_completes_after_the_node_resize() {
     cluster.wait("the old size to be forgotten", is_forgotten).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn waiting_for_an_external_resizer_is_reported_once() {
+    let cluster = Cluster::only("persistentvolume-expander").await;
+    let claim = json!({"metadata": {"name": "data", "namespace": "ns"}, "spec": {"volumeName": "disk"},
+        "status": {"phase": "Bound"}});
+    let claim: PersistentVolumeClaim = cluster.create(claim).await;
+    let spec = json!({"claimRef": client::refs::object_reference(&claim)});
+    cluster.create::<PersistentVolume>(json!({"metadata": {"name": "disk"}, "spec": spec})).await;
+    for patch in [json!({"spec": claim_spec()}), json!({"metadata": {"labels": {"a": "b"}}})] {
+        tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+        cluster.api::<PersistentVolumeClaim>().merge("data", &patch).await.unwrap();
+    }
+    tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+    let event = cluster.api::<k8s_openapi::api::core::v1::Event>().list().await.unwrap().remove(0);
+    assert_eq!((event.type_.as_deref(), event.count), (Some("Normal"), Some(1)));
+}
+
 fn claim_spec() -> serde_json::Value {
     json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}})
 }
@@ -197,4 +214,10 @@ async fn a_bound_claim_reports_whether_it_is_unused() {
     unused_becomes("False").await;
     cluster.api::<Pod>().merge_status("user", &json!({"status": {"phase": "Succeeded"}})).await.unwrap();
     unused_becomes("True").await;
+    cluster.add::<Pod>("next", json!({"nodeName": "n1", "containers": [], "volumes": [volume]})).await;
+    unused_becomes("False").await;
+    cluster.api::<Pod>().delete("next").await.unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    let claim = cluster.api::<PersistentVolumeClaim>().get("data").await.unwrap();
+    assert_eq!(claim.status.unwrap().conditions.unwrap()[0].status, "True", "no container of the pod runs");
 }

@@ -26,9 +26,9 @@ impl Controller {
     ) -> Result<After, Error> {
         match plan::next(claim, volume) {
             Step::Nothing => Ok(After::Change),
-            Step::Wait(kind) => {
+            Step::Wait => {
                 let message = "waiting for an external controller to expand this PVC";
-                self.recorder.event(&refs::object_reference(claim), kind, "ExternalExpanding", message);
+                self.recorder.normal(claim, "ExternalExpanding", message);
                 Ok(After::Change)
             }
             Step::Grow(size) => self.grow(claim, volume, &size).await,

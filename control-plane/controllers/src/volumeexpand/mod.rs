@@ -48,9 +48,19 @@ pub(crate) fn start(context: &Context, _: &Options) {
     let volumes = controller.volumes.clone();
     context
         .controller("persistentvolume-expander")
-        .reconciles(&controller.claims)
+        .watches(&controller.claims, {
+            let volumes = volumes.clone();
+            move |change| if is_relevant(change, &volumes) { vec![change.key()] } else { Vec::new() }
+        })
         .watches(&controller.nodes, move |change| done(change, &volumes))
         .run(controller);
+}
+
+/// Filters out the updates that would only repeat the event of a claim that awaits an external resizer.
+fn is_relevant(change: &Change<PersistentVolumeClaim>, volumes: &Informer<PersistentVolume>) -> bool {
+    let (Some(old), Some(new)) = (&change.old, &change.new) else { return true };
+    let volume = volume_of(new).and_then(|name| volumes.by_name(name));
+    plan::has_grown(old, new) || volume.is_none_or(|volume| plan::is_local(&volume))
 }
 
 /// Returns the claims whose volumes the node has just finished resizing.

@@ -2,7 +2,6 @@
 
 use api::quantity::Quantity;
 use client::{
-    events::EventType,
     local_volumes, refs,
     volumes::{self, PRE_RESIZE_CAPACITY, PROVISIONED_BY, annotation},
 };
@@ -20,8 +19,8 @@ const OF_GROWTH: [&str; 4] = [PENDING, "Resizing", "ControllerResizeError", "Nod
 #[derive(Debug, PartialEq)]
 pub(super) enum Step {
     Nothing,
-    /// Wait for an external resizer, and record an event of this type.
-    Wait(EventType),
+    /// Wait for an external resizer, and record an event.
+    Wait,
     /// Expand the volume to this size.
     Grow(String),
     /// Update the claim's capacity if the node has finished resizing.
@@ -40,10 +39,8 @@ pub(super) fn next(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> 
         return Step::Nothing;
     }
     let (requested, has, offers) = (volumes::requested(claim), size(claim), volumes::capacity(volume));
-    if annotation(&volume.metadata, PROVISIONED_BY) != Some(local_volumes::PROVISIONER) {
-        let is_foreign = volume.spec.as_ref().is_some_and(|spec| spec.csi.is_some());
-        let kind = if is_foreign { EventType::Normal } else { EventType::Warning };
-        return if requested > has { Step::Wait(kind) } else { Step::Nothing };
+    if !is_local(volume) {
+        return if requested > has { Step::Wait } else { Step::Nothing };
     }
     let is_remembered = annotation(&volume.metadata, PRE_RESIZE_CAPACITY).is_some();
     let pending = status.allocated_resource_statuses.as_ref().and_then(|all| all.get("storage"));
@@ -55,6 +52,16 @@ pub(super) fn next(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> 
         (false, _) if offers > requested => Step::Grow(offers.to_string()),
         (false, _) => Step::Grow(volumes::requested_text(claim).to_owned()),
     }
+}
+
+/// Returns whether the built-in provisioner created the volume.
+pub(super) fn is_local(volume: &PersistentVolume) -> bool {
+    annotation(&volume.metadata, PROVISIONED_BY) == Some(local_volumes::PROVISIONER)
+}
+
+/// Returns whether an update raised the claim's request or its capacity.
+pub(super) fn has_grown(old: &PersistentVolumeClaim, new: &PersistentVolumeClaim) -> bool {
+    volumes::requested(new) > volumes::requested(old) || size(new) > size(old)
 }
 
 /// Returns the claim's `status.capacity`.
@@ -122,7 +129,7 @@ mod tests {
         check("3Gi", "1Gi", "2Gi", &remembered, NODE_PENDING, Step::Grow("3Gi".to_owned()));
         check("1Gi", "1Gi", "2Gi", &remembered, "", Step::Grow("2Gi".to_owned()));
         check("2Gi", "2Gi", "2Gi", &remembered, "", Step::Forget);
-        check("2Gi", "1Gi", "1Gi", &json!({}), "", Step::Wait(EventType::Warning));
+        check("2Gi", "1Gi", "1Gi", &json!({}), "", Step::Wait);
         check("1Gi", "1Gi", "1Gi", &json!({}), "", Step::Nothing);
     }
 }

@@ -1,8 +1,8 @@
 //! Protects PVCs that pods use, and maintains their `Unused` condition.
 
-use std::sync::Arc;
+use std::{collections::HashSet, sync::Arc};
 
-use client::{Context, Error, ObjectKey, Permissions, clock, driver::After, informer::Change, refs};
+use client::{Client, Context, Error, ObjectKey, Permissions, clock, driver::After, informer::Change, refs};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimCondition};
 use serde_json::json;
 
@@ -27,18 +27,19 @@ pub(crate) fn permissions() -> Permissions {
 pub(crate) fn start(context: &Context, _: &Options) {
     let pods = context.informers.get::<Pod>();
     pods.add_index(pods::BY_CLAIM, pods::claims);
+    let unused = Arc::new(Unused::default());
     context
         .controller("pvc-protection")
         .reconciles(&context.informers.get::<PersistentVolumeClaim>())
         .watches(&pods, affected_claims)
-        .run_fn(reconcile);
+        .run_fn(move |claim, context| reconcile(claim, context, unused.clone()));
 }
 
 /// Returns the PVCs that the pod may have started or stopped using with this change.
 fn affected_claims(change: &Change<Pod>) -> Vec<ObjectKey> {
     if let (Some(old), Some(new)) = (&change.old, &change.new)
         && refs::uid(&**old) == refs::uid(&**new)
-        && pods::is_terminal(old) == pods::is_terminal(new)
+        && pods::has_stopped(old) == pods::has_stopped(new)
         && !is_shut_down(new)
     {
         return Vec::new();
@@ -60,23 +61,27 @@ fn is_shut_down(pod: &Pod) -> bool {
 /// Returns whether the pod uses the claim. Unscheduled pods do not count, because nodes do not start pods
 /// with terminating claims.
 fn uses(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
-    !pods::node_name(pod).is_empty() && references(pod, claim)
+    let mut named = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten())
+        .filter_map(|volume| volume.persistent_volume_claim.as_ref());
+    // An ephemeral claim is released once its pod is shut down, because the pod's deletion may wait for it.
+    !pods::node_name(pod).is_empty()
+        && pods::references(pod, claim)
+        && (!is_shut_down(pod) || named.any(|source| source.claim_name == refs::name(claim)))
 }
 
-fn references(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
-    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-    volumes.filter(|volume| claim_of(pod, volume).as_deref() == Some(refs::name(claim))).any(|volume| {
-        volume.persistent_volume_claim.is_some()
-            || !is_shut_down(pod) && refs::is_controlled_by(&claim.metadata, refs::uid(pod))
-    })
-}
-
-async fn reconcile(claim: Arc<PersistentVolumeClaim>, context: Context) -> Result<After, Error> {
+async fn reconcile(
+    claim: Arc<PersistentVolumeClaim>,
+    context: Context,
+    unused: Arc<Unused>,
+) -> Result<After, Error> {
     let is_protected = claim.metadata.finalizers.iter().flatten().any(|name| name == FINALIZER);
     if is_protected && !refs::is_terminating(&*claim) {
         return report_use(&context, &claim).await.map(|()| After::Change);
     }
-    super::protect(&context.client, &*claim, FINALIZER, Box::pin(is_used(&context, &claim))).await
+    super::protect(&context.client, &*claim, FINALIZER, Box::pin(is_used(&context, &claim, &unused))).await
 }
 
 /// Updates the `Unused` condition of a bound claim. Unscheduled pods count as users, unlike finished pods.
@@ -85,7 +90,7 @@ async fn report_use(context: &Context, claim: &PersistentVolumeClaim) -> Result<
         return Ok(());
     };
     let known = cached_pods(context, claim);
-    let is_referenced = known.iter().any(|pod| !pods::is_terminal(pod) && references(pod, claim));
+    let is_referenced = known.iter().any(|pod| !pods::has_stopped(pod) && pods::references(pod, claim));
     let (status, reason, message) = match is_referenced {
         true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
         false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
@@ -108,12 +113,45 @@ async fn report_use(context: &Context, claim: &PersistentVolumeClaim) -> Result<
 
 /// Returns whether any pod uses the claim. Confirms a negative result with the server, because the cache
 /// may not yet show that a pod was scheduled.
-async fn is_used(context: &Context, claim: &PersistentVolumeClaim) -> Result<bool, Error> {
+async fn is_used(context: &Context, claim: &PersistentVolumeClaim, unused: &Unused) -> Result<bool, Error> {
     if cached_pods(context, claim).iter().any(|pod| uses(pod, claim)) {
         return Ok(true);
     }
-    let present = context.client.namespaced::<Pod>(refs::namespace(claim)).list().await?;
-    Ok(present.iter().any(|pod| uses(pod, claim)))
+    let claims = context.informers.get::<PersistentVolumeClaim>();
+    Ok(!unused.confirm(&context.client, claim, || claims.list()).await?)
+}
+
+/// The UIDs of terminating claims that a list of pods has shown to be unused. One list serves all claims of its
+/// namespace that were terminating before it started.
+#[derive(Default)]
+struct Unused(tokio::sync::Mutex<HashSet<String>>);
+
+impl Unused {
+    /// Returns whether no pod uses the claim. `cached` returns all claims.
+    async fn confirm(
+        &self,
+        client: &Client,
+        claim: &PersistentVolumeClaim,
+        cached: impl FnOnce() -> Vec<Arc<PersistentVolumeClaim>>,
+    ) -> Result<bool, Error> {
+        let mut unused = self.0.lock().await;
+        if unused.remove(refs::uid(claim)) {
+            return Ok(true);
+        }
+        let mut others = cached();
+        others.retain(|other| refs::is_terminating(&**other) && other.metadata.uid != claim.metadata.uid);
+        let present = client.namespaced::<Pod>(refs::namespace(claim)).list().await?;
+        let is_unused = |claim: &PersistentVolumeClaim| !present.iter().any(|pod| uses(pod, claim));
+        others.retain(|other| {
+            if other.metadata.namespace == claim.metadata.namespace {
+                is_unused(other)
+            } else {
+                unused.contains(refs::uid(&**other))
+            }
+        });
+        *unused = others.iter().map(|other| refs::uid(&**other).to_owned()).collect();
+        Ok(is_unused(claim))
+    }
 }
 
 fn cached_pods(context: &Context, claim: &PersistentVolumeClaim) -> Vec<Arc<Pod>> {
@@ -153,5 +191,25 @@ mod tests {
             .unwrap();
             assert_eq!(uses(&pod, &claim), used, "{volume} {node:?} {grace:?} {uid}");
         }
+    }
+
+    #[tokio::test]
+    async fn claims_that_are_deleted_together_share_one_list_of_pods() {
+        let (client, unused) = (Client::new(Arc::new(client::fake::Objects::new())), Unused::default());
+        let claims = ["a", "b", "used"].map(|name| -> Arc<PersistentVolumeClaim> {
+            let metadata =
+                json!({"name": name, "namespace": "ns", "uid": name, "deletionTimestamp": clock::time()});
+            Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap())
+        });
+        let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "used"}});
+        let pod = json!({"metadata": {"name": "p", "namespace": "ns"},
+            "spec": {"nodeName": "n", "containers": [], "volumes": [volume]}});
+        client
+            .create::<k8s_openapi::api::core::v1::Pod>(&serde_json::from_value(pod).unwrap())
+            .await
+            .unwrap();
+        assert!(unused.confirm(&client, &claims[0], || claims.to_vec()).await.unwrap());
+        assert!(unused.confirm(&client, &claims[1], || panic!("listed again")).await.unwrap());
+        assert!(!unused.confirm(&client, &claims[2], Vec::new).await.unwrap());
     }
 }
