@@ -74,7 +74,7 @@ pub(crate) fn permissions() -> Permissions {
         .allow(READ, "", &["pods"])
         .allow(READ, "apps", &["deployments"])
         .allow(&["update"], "autoscaling", &["horizontalpodautoscalers/status"])
-        .allow(&["get", "patch"], "*", &["*/scale"])
+        .allow(&["get", "update"], "*", &["*/scale"])
         .allow(&["list"], "metrics.k8s.io", &["pods"])
         .allow(&["get", "list"], "custom.metrics.k8s.io", &["*"])
         .allow(&["get", "list"], "external.metrics.k8s.io", &["*"])
@@ -125,7 +125,10 @@ impl Reconcile for Controller {
         }
         if autoscaler.status.as_ref() != Some(&report.status) {
             let changed = HorizontalPodAutoscaler { status: Some(report.status), ..autoscaler };
-            self.client.update_status(&changed).await?;
+            // An earlier retry would evaluate the metrics again, and could scale twice within a period.
+            if let Err(error) = self.client.update_status(&changed).await {
+                self.recorder.warning(&changed, "FailedUpdateStatus", client::error::chain(&error));
+            }
         }
         Ok(After::Delay(self.period))
     }

@@ -242,8 +242,8 @@ fn usage_ratio(
     }
 }
 
-/// Returns each pod's request for a resource in milli-units: the pod-level request, or else the sum over its
-/// containers.
+/// Returns each pod's request for a resource in milli-units: the effective request if it has pod-level
+/// requests, or else the sum over its containers.
 fn requests<'a>(
     pods: &'a [Arc<Pod>],
     resource: &str,
@@ -255,12 +255,25 @@ fn requests<'a>(
     };
     let request = |pod: &Pod| -> Result<i64, String> {
         let Some(spec) = pod.spec.as_ref() else { return Ok(0) };
-        if container.is_empty()
-            && let Some(request) = of(spec.resources.as_ref())
-        {
-            return Ok(request);
-        }
         let lasts = |c: &&Container| c.restart_policy.as_deref() == Some("Always");
+        if container.is_empty() && spec.resources.as_ref().is_some_and(|requests| !requests.is_empty()) {
+            let add = |a: Option<i64>, b: Option<i64>| a.into_iter().chain(b).reduce(i64::saturating_add);
+            let (mut sidecars, mut peak) = (None, None);
+            for init in spec.init_containers.iter().flatten() {
+                let during = add(sidecars, of(init.resources.as_ref()));
+                peak = during.max(peak);
+                if lasts(&init) {
+                    sidecars = during;
+                }
+            }
+            let running = spec.containers.iter().map(|c| of(c.resources.as_ref())).fold(sidecars, add);
+            let overhead =
+                spec.overhead.as_ref().and_then(|all| all.get(resource)?.0.parse::<Quantity>().ok());
+            return add(of(spec.resources.as_ref()).or(running.max(peak)), overhead.map(Quantity::millis))
+                .ok_or_else(|| {
+                    format!("missing pod-level request for {resource} in Pod {}", refs::name(pod))
+                });
+        }
         let sidecars = spec.init_containers.iter().flatten().filter(lasts);
         let mut counted = spec.containers.iter().chain(sidecars);
         if !container.is_empty() && !counted.clone().any(|c| c.name == container) {
@@ -399,5 +412,20 @@ mod tests {
         assert_eq!((calculator.by_value(100, 100), calculator.by_value(250, 100)), (Ok(2), Ok(5)));
         assert_eq!((calculator.by_share(210, 100), calculator.by_share(650, 100)), ((2, 105), (7, 325)));
         assert_eq!(Calculator { running: 0, ..calculator }.by_share(0, 100), (0, 0));
+    }
+
+    #[test]
+    fn a_pod_with_pod_level_requests_counts_with_its_effective_request() {
+        let cpu = |amount: &str| json!({"requests": {"cpu": amount}});
+        let memory = json!({"requests": {"memory": "1Gi"}});
+        for (own, init, expect) in
+            [(cpu("4"), "3", 4100), (memory.clone(), "3", 3100), (memory, "500m", 1100)]
+        {
+            let spec = json!({"resources": own, "overhead": {"cpu": "100m"},
+                "initContainers": [{"name": "i", "resources": cpu(init)}],
+                "containers": [{"name": "a", "resources": cpu("1")}, {"name": "b"}]});
+            let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).unwrap();
+            assert_eq!(requests(&[Arc::new(pod)], "cpu", "").unwrap()["p"], expect, "{spec}");
+        }
     }
 }

@@ -2,7 +2,11 @@
 //! serve.
 
 use api::{
-    Status, discovery::Discovery, objects::Objects, percent::encode, quantity::Quantity,
+    Status,
+    discovery::Discovery,
+    objects::Objects,
+    percent::encode,
+    quantity::{self, Quantity},
     selector::selector_text,
 };
 use jiff::{SignedDuration, Timestamp};
@@ -128,7 +132,7 @@ fn text<'a>(value: &'a Value, field: &str) -> &'a str {
 }
 
 fn millis(value: &Value) -> Option<i64> {
-    value.as_str()?.parse::<Quantity>().ok().map(Quantity::millis)
+    quantity::from_json(value).map(Quantity::millis)
 }
 
 fn value(item: &Value) -> Option<i64> {

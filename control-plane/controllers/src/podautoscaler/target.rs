@@ -1,14 +1,13 @@
 //! Access to an autoscaler's target: any built-in or custom resource with a `scale` subresource.
 
-use api::{
-    discovery::Discovery,
-    objects::{PatchType, Target},
+use api::{discovery::Discovery, objects::Target};
+use client::{
+    Client,
+    typed::{decode, encode},
 };
-use client::{Client, typed::decode};
 use k8s_openapi::api::autoscaling::{v1::Scale, v2::CrossVersionObjectReference};
-use serde_json::json;
 
-use crate::discovery::group_of;
+use crate::{discovery::group_of, limits};
 
 /// Why a target cannot be read or scaled.
 #[derive(Debug, thiserror::Error)]
@@ -57,9 +56,18 @@ pub(crate) async fn size(client: &Client, scale: &Target) -> Result<Size, Error>
     })
 }
 
-/// Sets the replica count without a resource version precondition.
-pub(super) async fn resize(client: &Client, scale: &Target, replicas: i32) -> Result<(), Error> {
-    let patch = json!({"spec": {"replicas": replicas}}).to_string().into();
-    let patched = client.objects().patch(scale, PatchType::Merge, patch, client.write_options()).await;
-    patched.map(|_| ()).map_err(Error::Api)
+/// Sets the replica count, even if the target has changed. Sends an update, because an aggregated API need not
+/// implement patches.
+pub(super) async fn resize(client: &Client, target: &Target, replicas: i32) -> Result<(), Error> {
+    let mut attempt = 1;
+    loop {
+        let mut scale: Scale = decode(&client.objects().get(target).await.map_err(Error::Api)?)?;
+        scale.spec.get_or_insert_default().replicas = Some(replicas);
+        match client.objects().update(target, encode(&scale)?, client.write_options()).await {
+            Err(status) if status.is(api::Reason::Conflict) && attempt < limits::CONFLICT_TRIES => {
+                attempt += 1
+            }
+            outcome => return outcome.map(drop).map_err(Error::Api),
+        }
+    }
 }

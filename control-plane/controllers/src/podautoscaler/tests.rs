@@ -125,7 +125,7 @@ async fn metrics_of_adapters_count_too() {
         "target": {"type": "AverageValue", "averageValue": "10"}}});
     let cluster = Cluster::start(json!({"maxReplicas": 9, "metrics": [cpu(50), queue]})).await;
     cluster.uses("500m");
-    let response = json!({"items": [{"value": "30"}, {"value": "5"}]});
+    let response = json!({"items": [{"value": 30}, {"value": "5"}]});
     cluster.objects.set_response("/apis/external.metrics.k8s.io/v1beta1/namespaces/ns/queue", response);
     let status = cluster.status("AbleToScale", "SucceededRescale").await;
     assert_eq!((status["desiredReplicas"].as_i64(), cluster.replicas().await), (Some(4), Some(4)));
@@ -191,4 +191,13 @@ async fn an_idle_target_scales_to_zero_and_back_unless_a_user_stopped_it() {
     let zero = json!({"spec": {"replicas": 0}});
     cluster.client.namespaced::<Deployment>("ns").merge("web", &zero).await.unwrap();
     assert_eq!(replicas_at("10").await, Some(0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_status_write_is_reported() {
+    let cluster = Cluster::start(json!({"maxReplicas": 9, "metrics": [cpu(50)]})).await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    cluster.uses("500m");
+    cluster.objects.fail_writes(1, api::Status::internal("unavailable"));
+    cluster.event("FailedUpdateStatus").await;
 }

@@ -5,6 +5,7 @@
 //! optional fields. Add fields here as controllers need them. Pods of the same workload share identical data.
 
 use std::{
+    collections::BTreeMap,
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, RandomState},
     ops::Deref,
     sync::Arc,
@@ -69,6 +70,7 @@ pub(crate) struct PodSpec {
     pub(crate) containers: List<Container>,
     pub(crate) init_containers: Option<List<Container>>,
     pub(crate) resources: Option<Requests>,
+    pub(crate) overhead: Option<Arc<BTreeMap<String, Quantity>>>,
     pub(crate) resource_claims: Option<Vec<PodResourceClaim>>,
     /// Only the volumes backed by a claim.
     pub(crate) volumes: Option<Vec<Volume>>,
@@ -247,6 +249,10 @@ impl<'a, T> IntoIterator for &'a List<T> {
 }
 
 impl Requests {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns the requested quantity of a resource.
     pub(crate) fn get(&self, resource: &str) -> Option<&Quantity> {
         self.0.iter().find(|(name, _)| name == resource).map(|(_, quantity)| quantity)
