@@ -15,7 +15,7 @@ pub(crate) mod trust_bundle;
 use api::certificates::SigningRequest;
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Permissions, clock,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue, clock,
     driver::{After, Reconcile, after},
     refs,
 };
@@ -117,7 +117,16 @@ fn start_as(role: Role, name: &'static str, context: &Context, options: &Options
         pod_ranges: options.cluster_cidrs.clone(),
         claiming: tokio::sync::Semaphore::new(1),
     };
-    context.controller(name).reconciles(&controller.requests).run(controller);
+    let queue = Queue::default();
+    controller.requests.on_change({
+        let queue = queue.clone();
+        move |change| match (role, &change.old) {
+            // A certificate can be issued long after the approval, and its requester needs time to read it.
+            (Role::Cleaner, Some(_)) => queue.add_after(change.key(), rules::FINISHED_RETENTION),
+            (Role::Cleaner, None) | (Role::Approver | Role::Signer, _) => queue.add(change.key()),
+        }
+    });
+    context.controller_with_queue(name, queue).run(controller);
 }
 
 #[async_trait]
@@ -134,28 +143,29 @@ impl Reconcile for Controller {
             }
             (Role::Cleaner, false) => return Ok(obsolete.map_or(After::Change, after)),
             (Role::Approver | Role::Signer, true) => {}
-            (Role::Approver | Role::Signer, false) => self.decide(&object).await?,
+            (Role::Approver | Role::Signer, false) => return self.decide(&object).await,
         }
         Ok(After::Change)
     }
 }
 
 impl Controller {
-    async fn decide(&self, object: &CertificateSigningRequest) -> Result<(), Error> {
-        let Ok(request) = SigningRequest::read(&object.spec.request.0) else { return Ok(()) };
+    async fn decide(&self, object: &CertificateSigningRequest) -> Result<After, Error> {
+        let Ok(request) = SigningRequest::read(&object.spec.request.0) else { return Ok(After::Change) };
         match (rules::next(object, Some(&request)), self.role) {
             (Step::Approve(permissions), Role::Approver) => {
-                self.approve(object, &request, &permissions).await
+                return self.approve(object, &request, &permissions).await;
             }
-            (Step::Fail(why), Role::Signer) => self.fail(object, why).await,
+            (Step::Fail(why), Role::Signer) => self.fail(object, why).await?,
             (Step::Sign, Role::Signer) => {
                 // Errors can be ignored here, because the CA was validated when the controllers were created.
                 let authority = self.ca.borrow().authority().ok().flatten();
-                let Some(authority) = authority else { return Ok(()) };
-                self.sign(object, &request, &authority).await
+                let Some(authority) = authority else { return Ok(After::Change) };
+                self.sign(object, &request, &authority).await?;
             }
-            (Step::Nothing | Step::Approve(_) | Step::Fail(_) | Step::Sign, ..) => Ok(()),
+            (Step::Nothing | Step::Approve(_) | Step::Fail(_) | Step::Sign, ..) => {}
         }
+        Ok(After::Change)
     }
 
     async fn approve(
@@ -163,7 +173,7 @@ impl Controller {
         object: &CertificateSigningRequest,
         request: &SigningRequest,
         permissions: &[(&'static str, &'static str)],
-    ) -> Result<(), Error> {
+    ) -> Result<After, Error> {
         for (right, reason) in permissions {
             let review =
                 SubjectAccessReview { spec: may_create(object, right), ..SubjectAccessReview::default() };
@@ -179,10 +189,10 @@ impl Controller {
                     None => with_condition(object, "Approved", "AutoApproved", (*reason).to_owned()),
                     Some(why) => with_condition(object, "Denied", "AutoDenied", why),
                 };
-                return self.client.replace(&decided, "approval").await.map(|_| ());
+                return self.client.replace(&decided, "approval").await.map(|_| After::Change);
             }
         }
-        Ok(())
+        Ok(After::Delay(rules::approval_retry(object, clock::now())))
     }
 
     async fn fail(&self, object: &CertificateSigningRequest, why: String) -> Result<(), Error> {

@@ -20,11 +20,14 @@ pub(super) const NODE_SERVER: &str = "kubernetes.io/kubelet-serving";
 pub(super) const UNKNOWN: &str = "kubernetes.io/legacy-unknown";
 
 /// Retention of finished and of pending requests. Matches upstream.
-const FINISHED_RETENTION: Duration = Duration::from_secs(3600);
+pub(super) const FINISHED_RETENTION: Duration = Duration::from_secs(3600);
 const PENDING_RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// Maximum and minimum certificate lifetime: one year and ten minutes, as upstream.
 const LIFETIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 const LIFETIME_MIN: Duration = Duration::from_secs(600);
+/// Bounds of the delay between permission checks for a pending request. The maximum matches upstream.
+const APPROVAL_RETRY_MIN: Duration = Duration::from_secs(1);
+const APPROVAL_RETRY_MAX: Duration = Duration::from_secs(1000);
 
 /// The next action for a CSR.
 #[derive(Debug, PartialEq)]
@@ -82,6 +85,15 @@ pub(super) fn next(object: &CertificateSigningRequest, request: Option<&SigningR
 
 fn has(status: &CertificateSigningRequestStatus, kind: &str) -> bool {
     status.conditions.iter().flatten().any(|condition| condition.type_ == kind)
+}
+
+/// Returns when to check again whether the requester has been granted automatic approval. Waiting as long as the
+/// request is old doubles the delay each time.
+pub(super) fn approval_retry(object: &CertificateSigningRequest, now: Timestamp) -> Duration {
+    let created = object.metadata.creation_timestamp.as_ref().map_or(now, |time| time.0);
+    Duration::try_from(now.duration_since(created))
+        .unwrap_or_default()
+        .clamp(APPROVAL_RETRY_MIN, APPROVAL_RETRY_MAX)
 }
 
 /// Returns the lifetime of the certificate to issue.
@@ -297,6 +309,15 @@ mod tests {
             let mut object = object(CLIENT, &[], json!([]));
             object.spec.expiration_seconds = requested;
             assert_eq!(lifetime(&object), expect);
+        }
+    }
+
+    #[test]
+    fn approval_is_retried_with_a_backoff() {
+        let object = object(NODE_CLIENT, &[], json!([]));
+        for (time, seconds) in [("00:00:00", 1), ("00:00:08", 8), ("12:00:00", 1000)] {
+            let now = format!("2026-01-01T{time}Z").parse().unwrap();
+            assert_eq!(approval_retry(&object, now), Duration::from_secs(seconds));
         }
     }
 }

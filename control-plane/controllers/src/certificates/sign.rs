@@ -275,24 +275,33 @@ fn algorithm(key: &KeyPair) -> Result<Vec<u8>, Error> {
     }))
 }
 
-/// Encodes an RFC 5280 `Name` with one attribute per RDN.
+/// Encodes an RFC 5280 `Name` with one RDN for each attribute type, as Go does.
 fn subject(writer: DERWriter<'_>, subject: &Subject) {
+    // Country, province, locality, street, postal code, organization, unit, common name and serial number.
+    const ORDER: [u8; 9] = [6, 8, 7, 9, 17, ORGANIZATION, 11, COMMON_NAME, 5];
     let descriptions = subject.descriptions.iter().map(|(kind, text)| (*kind, text));
     let groups = subject.organizations.iter().map(|group| (ORGANIZATION, group));
     let user = Some((COMMON_NAME, &subject.common_name)).filter(|(_, user)| !user.is_empty());
+    let all: Vec<(u8, &String)> = descriptions.chain(groups).chain(user).collect();
     writer.write_sequence(|writer| {
-        for (kind, text) in descriptions.chain(groups).chain(user) {
-            // A country must be a PrintableString, and Go uses that type for every value that allows it.
-            let is_printable =
-                text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?".contains(&byte));
-            let tag = if is_printable { tags::TAG_PRINTABLESTRING } else { tags::TAG_UTF8STRING };
-            writer.next().write_set(|writer| {
-                writer.next().write_sequence(|writer| {
-                    writer.next().write_oid(&ObjectIdentifier::from_slice(&[2, 5, 4, kind.into()]));
-                    writer.next().write_tagged_implicit(tag, |writer| writer.write_bytes(text.as_bytes()));
-                });
+        for kind in ORDER.into_iter().filter(|kind| all.iter().any(|(of, _)| of == kind)) {
+            writer.next().write_set_of(|writer| {
+                for (_, text) in all.iter().filter(|(of, _)| *of == kind) {
+                    attribute(writer.next(), kind, text);
+                }
             });
         }
+    });
+}
+
+fn attribute(writer: DERWriter<'_>, kind: u8, text: &str) {
+    // A country must be a PrintableString, and Go uses that type for every value that allows it.
+    let is_printable =
+        text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b" '()+,-./:=?".contains(&byte));
+    let tag = if is_printable { tags::TAG_PRINTABLESTRING } else { tags::TAG_UTF8STRING };
+    writer.write_sequence(|writer| {
+        writer.next().write_oid(&ObjectIdentifier::from_slice(&[2, 5, 4, kind.into()]));
+        writer.next().write_tagged_implicit(tag, |writer| writer.write_bytes(text.as_bytes()));
     });
 }
 
@@ -366,7 +375,7 @@ pub(crate) mod tests {
         let request = request("ann", "dev", &["web.example.com", "10.0.0.1"]);
         let mut request = SigningRequest::read(request.as_bytes()).unwrap();
         request.subject.organizations.push("jörg's".to_owned());
-        request.subject.descriptions.push((6, "DE".to_owned()));
+        request.subject.descriptions.extend([(11, "web".to_owned()), (6, "DE".to_owned())]);
         let now = Timestamp::from_second(2_000_000_000).unwrap();
         let usages = words(&["digital signature", "key encipherment", "client auth", "decipher only"]);
         let signed = authority.sign(&request, &usages, Duration::from_secs(3600), now).unwrap();
@@ -376,7 +385,7 @@ pub(crate) mod tests {
         let issuer = X509Certificate::from_der(&der).unwrap().1;
         signed.verify_signature(Some(issuer.public_key())).unwrap();
         assert_eq!(signed.issuer(), issuer.subject());
-        assert_eq!(signed.subject().to_string(), "C=DE, O=dev, O=jörg's, CN=ann");
+        assert_eq!(signed.subject().to_string(), "C=DE, O=dev + O=jörg's, OU=web, CN=ann");
         assert_eq!(signed.public_key().raw, request.public_key);
         let validity = signed.validity();
         assert_eq!(validity.not_before.timestamp(), 2_000_000_000 - 300);

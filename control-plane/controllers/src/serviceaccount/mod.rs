@@ -2,12 +2,15 @@
 //!
 //! Ensures that every namespace has the `default` ServiceAccount and the `kube-root-ca.crt` ConfigMap.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Permissions, Queue,
     driver::{After, Reconcile},
     informer::{Cached, Change, Selection},
     refs,
+    volumes::annotation,
 };
 use k8s_openapi::{
     api::core::v1::{ConfigMap, Namespace, ServiceAccount},
@@ -126,9 +129,12 @@ impl Reconcile for Publisher {
 impl Publisher {
     async fn publish_root_ca(&self, namespace: &str) -> Result<(), Error> {
         let known = self.bundles.find(namespace, ROOT_CA);
-        let current = known.as_ref().and_then(|b| b.data.as_ref()).and_then(|d| d.get(ROOT_CA_KEY));
         let root_ca = self.ca.borrow().certificates.clone();
-        if current == Some(&root_ca) {
+        let data = Some(BTreeMap::from([(ROOT_CA_KEY.to_owned(), root_ca)]));
+        let is_described = |bundle: &ConfigMap| {
+            annotation(&bundle.metadata, DESCRIPTION).is_some_and(|text| !text.is_empty())
+        };
+        if known.as_deref().is_some_and(|bundle| bundle.data == data && is_described(bundle)) {
             return Ok(());
         }
         let mut metadata =
@@ -137,7 +143,6 @@ impl Publisher {
             .annotations
             .get_or_insert_default()
             .insert(DESCRIPTION.to_owned(), DESCRIPTION_TEXT.to_owned());
-        let data = Some([(ROOT_CA_KEY.to_owned(), root_ca)].into());
         let bundle = ConfigMap { metadata, data, ..ConfigMap::default() };
         match known {
             None => ignore_expected_errors(self.client.create(&bundle).await),

@@ -1,6 +1,11 @@
-//! Tests that the cluster CA is published as a ClusterTrustBundle.
+//! Tests of the publication of the cluster CA, and of the removal of old CSRs.
 
-use k8s_openapi::api::certificates::v1::ClusterTrustBundle;
+use std::time::Duration;
+
+use k8s_openapi::api::{
+    certificates::v1::{CertificateSigningRequest, ClusterTrustBundle},
+    core::v1::ConfigMap,
+};
 use serde_json::json;
 
 use super::Cluster;
@@ -17,4 +22,33 @@ async fn the_signer_of_the_api_server_has_one_bundle_with_the_cluster_ca() {
         all.iter().map(|one| one.spec.trust_bundle.as_str()).eq(["PEM", "theirs"]).then_some(())
     };
     cluster.wait("the bundle", is_published).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn edits_to_the_root_ca_config_map_are_reverted() {
+    let cluster = Cluster::only("root-ca-cert-publisher").await;
+    let published = async || {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let bundle = cluster.api::<ConfigMap>().get("kube-root-ca.crt").await.unwrap();
+        (bundle.data, bundle.metadata.annotations)
+    };
+    let original = published().await;
+    for edit in [json!({"data": {"more": "x"}}), json!({"metadata": {"annotations": null}})] {
+        cluster.api::<ConfigMap>().merge("kube-root-ca.crt", &edit).await.unwrap();
+        assert_eq!(published().await, original, "{edit}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_certificate_that_is_issued_late_can_still_be_read() {
+    let cluster = Cluster::only("csrcleaner").await;
+    let approved = (client::clock::now() - Duration::from_secs(7200)).to_string();
+    let request = json!({"metadata": {"name": "r"}, "spec": {"request": "", "signerName": "example.com/ca"},
+        "status": {"conditions": [{"type": "Approved", "status": "True", "lastUpdateTime": approved}]}});
+    cluster.create::<CertificateSigningRequest>(request).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    cluster.merge_status::<CertificateSigningRequest>("", "r", json!({"certificate": "eA=="})).await;
+    tokio::time::sleep(Duration::from_secs(3500)).await;
+    cluster.client.all::<CertificateSigningRequest>().get("r").await.unwrap();
+    cluster.gone::<CertificateSigningRequest>("", "r").await;
 }
