@@ -30,18 +30,20 @@ impl<'a> Plan<'a> {
         now: Timestamp,
     ) -> Self {
         let mut plan = Self::default();
-        let signed = published.into_iter().flatten().filter(|(key, _)| key.starts_with(SIGNATURE_PREFIX));
-        plan.signatures.extend(signed.map(|(key, _)| (key.clone(), None)));
         let content = published.and_then(|data| data.get("kubeconfig"));
-        for token in tokens.iter().map(Arc::as_ref).filter(|token| !refs::is_terminating(*token)) {
+        let signed =
+            content.and(published).into_iter().flatten().filter(|(key, _)| key.starts_with(SIGNATURE_PREFIX));
+        plan.signatures.extend(signed.map(|(key, _)| (key.clone(), None)));
+        for token in tokens.iter().map(Arc::as_ref) {
             // A token with an unparsable expiration counts as expired.
             let end = field(token, "expiration").map(|text| text.parse().unwrap_or(Timestamp::MIN));
             if end.is_some_and(|end| end < now) {
-                if !token
-                    .metadata
-                    .labels
-                    .iter()
-                    .any(|labels| labels.contains_key(api::bootstrap_token::RETAINED))
+                if !refs::is_terminating(token)
+                    && !token
+                        .metadata
+                        .labels
+                        .iter()
+                        .any(|labels| labels.contains_key(api::bootstrap_token::RETAINED))
                 {
                     plan.expired.push(token);
                 }
@@ -153,5 +155,14 @@ mod tests {
         Arc::make_mut(&mut tokens[0]).metadata.labels =
             Some([(api::bootstrap_token::RETAINED.to_owned(), String::new())].into());
         assert!(plan(&tokens, SIGNATURE).expired.is_empty());
+    }
+
+    #[test]
+    fn signatures_survive_a_terminating_token_and_a_missing_kubeconfig() {
+        let mut tokens = token(&[]);
+        Arc::make_mut(&mut tokens[0]).metadata.deletion_timestamp = Some(client::clock::time());
+        assert!(plan(&tokens, SIGNATURE).signatures.is_empty());
+        let data = [(KEY.to_owned(), SIGNATURE.to_owned())].into();
+        assert!(Plan::new(&[], Some(&data), NOW.parse().unwrap()).signatures.is_empty());
     }
 }

@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use api::objects::PatchType;
 use async_trait::async_trait;
 use client::{
     Client, Context, Error, Informer, ObjectKey, Permissions,
@@ -18,6 +19,9 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use serde_json::json;
 
 use crate::{Options, catalog::READ};
+
+/// Upstream's field manager, which GitOps tools can be configured to ignore.
+const MANAGER: &str = "clusterrole-aggregation-controller";
 
 struct Controller {
     client: Client,
@@ -46,7 +50,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
                 others.chain([change.key()]).collect()
             }
         })
-        .run(Controller { client: context.client.clone(), roles });
+        .run(Controller { client: context.client.clone().managed_by(MANAGER), roles });
 }
 
 fn is_aggregated(role: &ClusterRole) -> bool {
@@ -81,7 +85,12 @@ impl Reconcile for Controller {
         };
         let rules = aggregated_rules(&role, &self.roles.list());
         if role.rules.as_deref().unwrap_or(&[]) != rules {
-            self.client.merge_if_unchanged(&*role, json!({"rules": rules})).await?;
+            let applied = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
+                "metadata": {"name": key.name, "resourceVersion": role.metadata.resource_version}, "rules": rules});
+            self.client
+                .all::<ClusterRole>()
+                .patch(&key.name, PatchType::Apply { force: true }, &applied)
+                .await?;
         }
         Ok(After::Change)
     }

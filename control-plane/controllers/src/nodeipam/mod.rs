@@ -27,7 +27,7 @@ struct Controller {
     recorder: Recorder,
     nodes: Informer<Node>,
     /// One entry for each address family.
-    parts: Vec<Subnets>,
+    parts: Mutex<Vec<Subnets>>,
     taken: Arc<Allocations>,
 }
 
@@ -40,7 +40,9 @@ impl Allocations {
     fn observe(&self, nodes: &Informer<Node>, name: &str) -> Option<Arc<Node>> {
         let mut taken = self.0.lock();
         match nodes.by_name(name) {
-            Some(node) if pod_cidr(&node).is_none() && has_agent(&node) => return Some(node),
+            Some(node) if pod_cidr(&node).is_none() && has_agent(&node) && !refs::is_terminating(&*node) => {
+                return Some(node);
+            }
             Some(node) => {
                 let given = node
                     .spec
@@ -65,11 +67,9 @@ pub(crate) fn start(context: &Context, options: &Options) {
         client: context.client.clone(),
         recorder: context.recorder("cidrAllocator"),
         nodes: context.informers.get(),
-        parts: options
-            .cluster_cidrs
-            .iter()
-            .map(|all| Subnets::new(*all, options.node_prefix(*all)))
-            .collect(),
+        parts: Mutex::new(
+            options.cluster_cidrs.iter().map(|all| Subnets::new(*all, options.node_prefix(*all))).collect(),
+        ),
         taken: Arc::default(),
     };
     let (nodes, taken) = (controller.nodes.clone(), controller.taken.clone());
@@ -103,19 +103,24 @@ impl Reconcile for Controller {
         };
         let patch = json!({"spec": {"podCIDR": cidrs.first(), "podCIDRs": cidrs}});
         // On failure, the pod CIDRs stay reserved for this node, so the retry assigns the same ones.
-        self.client.merge_if_unchanged(&*node, patch).await?;
+        self.client.merge_if_unchanged(&*node, patch).await.inspect_err(|error| {
+            if !error.is_conflict() && !error.is_not_found() {
+                let message = format!("Node {} status is now: CIDRAssignmentFailed", key.name);
+                self.recorder.normal(&*node, "CIDRAssignmentFailed", message);
+            }
+        })?;
         tracing::info!(node = refs::name(&*node), ?cidrs, "pod CIDR allocated");
         Ok(After::Change)
     }
 }
 
 impl Controller {
-    /// Returns the node's reserved CIDRs, reserving the first free one of each family if needed.
+    /// Returns the node's reserved CIDRs, reserving a free one of each family if needed.
     fn reserve(&self, node: &str) -> Option<Vec<String>> {
         let mut taken = self.taken.0.lock();
         if taken.get(node).is_none_or(Vec::is_empty) {
-            let free = |parts: &Subnets| parts.first_free(taken.values().flatten().copied());
-            let cidrs = self.parts.iter().map(free).collect::<Option<_>>()?;
+            let free = |parts: &mut Subnets| parts.next_free(taken.values().flatten().copied());
+            let cidrs = self.parts.lock().iter_mut().map(free).collect::<Option<_>>()?;
             taken.insert(node.to_owned(), cidrs);
         }
         Some(taken.get(node)?.iter().map(IpNet::to_string).collect())

@@ -13,6 +13,8 @@ pub(super) struct Subnets {
     cluster: IpNet,
     prefix: u8,
     count: u64,
+    /// The index at which the next search starts.
+    next: u64,
 }
 
 impl Subnets {
@@ -21,19 +23,23 @@ impl Subnets {
     pub(super) fn new(cluster: IpNet, prefix: u8) -> Self {
         let bits = u32::from(prefix.saturating_sub(cluster.prefix_len()));
         let count = 1u128.checked_shl(bits).unwrap_or(u128::MAX).min(limits::NODE_CIDRS_MAX);
-        Self { cluster: cluster.trunc(), prefix, count: u64::try_from(count).unwrap_or(u64::MAX) }
+        Self { cluster: cluster.trunc(), prefix, count: u64::try_from(count).unwrap_or(u64::MAX), next: 0 }
     }
 
-    /// Returns the first subnet that overlaps none of `taken`. Manually assigned CIDRs can have any size.
-    pub(super) fn first_free(&self, taken: impl Iterator<Item = IpNet>) -> Option<IpNet> {
+    /// Returns the next subnet that overlaps none of `taken`. Manually assigned CIDRs can have any size. Subnets
+    /// are used in rotation, because the routes and pods of a deleted node can outlast it.
+    pub(super) fn next_free(&mut self, taken: impl Iterator<Item = IpNet>) -> Option<IpNet> {
         let taken: BTreeSet<(u64, u64)> =
             taken.filter_map(|network| self.overlapping_range(network)).collect();
-        let free =
-            taken.into_iter().fold(
-                0,
-                |free, (first, last)| if first <= free { free.max(last.saturating_add(1)) } else { free },
-            );
-        (free < self.count).then(|| self.cidr(free))
+        let skip = |free: u64, &(first, last): &(u64, u64)| {
+            if first <= free { free.max(last.saturating_add(1)) } else { free }
+        };
+        let free = [self.next, 0]
+            .into_iter()
+            .map(|from| taken.iter().fold(from, skip))
+            .find(|free| *free < self.count)?;
+        self.next = free + 1;
+        Some(self.cidr(free))
     }
 
     /// Returns the subnet with this index.
@@ -74,12 +80,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn subnets_are_indexed_and_the_first_free_one_is_found() {
+    fn subnets_are_indexed_and_a_free_one_is_found() {
         let parts = Subnets::new("10.244.0.0/16".parse().unwrap(), 24);
         assert_eq!(parts.cidr(0).to_string(), "10.244.0.0/24");
         assert_eq!(parts.cidr(255).to_string(), "10.244.255.0/24");
         let free = |taken: &[&str]| {
-            parts.first_free(taken.iter().map(|cidr| cidr.parse().unwrap())).map(|cidr| cidr.to_string())
+            Subnets::new(parts.cluster, 24)
+                .next_free(taken.iter().map(|cidr| cidr.parse().unwrap()))
+                .map(|cidr| cidr.to_string())
         };
         assert_eq!(free(&["10.244.0.0/24", "10.244.2.0/24", "192.168.1.0/24"]).unwrap(), "10.244.1.0/24");
         assert_eq!(free(&["10.244.0.0/22", "10.244.1.0/24", "10.244.4.128/25"]).unwrap(), "10.244.5.0/24");
@@ -87,5 +95,13 @@ mod tests {
         let six = Subnets::new("fd00::/48".parse().unwrap(), 64);
         assert_eq!(six.cidr(258).to_string(), "fd00:0:0:102::/64");
         assert_eq!(six.index("fd00:0:0:102::".parse().unwrap()), Some(258));
+    }
+
+    #[test]
+    fn a_freed_subnet_is_reused_last() {
+        let mut parts = Subnets::new("10.0.0.0/23".parse().unwrap(), 24);
+        for expect in ["10.0.0.0/24", "10.0.1.0/24", "10.0.0.0/24"] {
+            assert_eq!(parts.next_free(std::iter::empty()).unwrap().to_string(), expect);
+        }
     }
 }

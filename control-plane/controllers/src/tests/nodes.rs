@@ -204,3 +204,20 @@ async fn a_node_gets_the_deprecated_labels_and_events_for_its_arrival_and_remova
     reasons.sort();
     assert_eq!(reasons, ["RegisteredNode", "RemovingNode"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_terminating_node_gets_no_pod_cidr_and_a_failed_assignment_is_reported() {
+    let cluster = Cluster::only("nodeipam").await;
+    let status = json!({"nodeInfo": {"kubeletVersion": "v1.37.0"}});
+    let leaving = json!({"name": "leaving", "deletionTimestamp": client::clock::time(),
+        "finalizers": ["example.com/hold"]});
+    cluster.create::<Node>(json!({"metadata": leaving, "status": status})).await;
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    assert_eq!(cluster.client.all::<Node>().get("leaving").await.unwrap().spec, None);
+    cluster.create::<Node>(json!({"metadata": {"name": "new"}, "status": status})).await;
+    cluster.objects.fail_writes(1, api::Status::internal("unavailable"));
+    let event = async |c: &Cluster| {
+        c.client.all::<k8s_openapi::api::core::v1::Event>().list().await.unwrap().pop()?.reason
+    };
+    assert_eq!(cluster.wait("the event", event).await, "CIDRAssignmentFailed");
+}
