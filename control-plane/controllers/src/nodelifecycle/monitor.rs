@@ -136,6 +136,9 @@ impl Monitor {
     /// Checks all nodes, which must be sorted by name. `is_current` means that the cache is known to include
     /// the latest renewals. If it is false and any node is suspect, returns `None`.
     pub(super) fn step(&mut self, nodes: &[Observed<'_>], is_current: bool) -> Option<Plan> {
+        if self.records.is_empty() && is_recovering(nodes) {
+            self.resumed = Some(self.clock);
+        }
         self.record_heartbeats(nodes);
         let members = nodes.iter().zip(self.records.values()).filter_map(|((node, lease), record)| {
             let is_member = record.liveness == Liveness::Alive && health::readiness(node) != "Unknown";
@@ -342,6 +345,18 @@ impl Monitor {
         }
         censuses
     }
+}
+
+/// Returns whether no node has stayed ready since the first `Unknown` one was lost. A new leader infers from this
+/// that all nodes may have been lost, and restarts the grace period that its predecessor was counting.
+fn is_recovering(nodes: &[Observed<'_>]) -> bool {
+    let since = |status: &'static str| {
+        let counted = nodes.iter().filter(|(node, _)| zones::is_counted(node));
+        let conditions = counted.filter_map(|(node, _)| health::condition(node, health::READY));
+        let matching = conditions.filter(|ready| ready.status == status);
+        matching.map(|ready| ready.last_transition_time.as_ref().map(|time| time.0)).min().flatten()
+    };
+    since("Unknown").zip(since("True")).is_some_and(|(lost, ready)| lost <= ready)
 }
 
 impl ClusterCounts<'_> {

@@ -159,7 +159,8 @@ impl Cluster {
             self.acknowledged[at] = request;
         }
         if health::readiness(&node) != "True" {
-            let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": now.to_string()});
+            let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": now.to_string(),
+                "lastTransitionTime": client::clock::time()});
             let patch = json!({"status": {"conditions": [ready]}});
             self.client.all::<Node>().merge_status(&name, &patch).await.unwrap();
         }
@@ -419,5 +420,19 @@ async fn an_unknown_node_is_tainted_whoever_set_its_condition() {
     let patch = json!({"status": {"conditions": [{"type": "Ready", "status": "Unknown"}]}});
     cluster.client.all::<Node>().merge_status("0", &patch).await.unwrap();
     cluster.run(12).await;
+    assert_eq!(cluster.lost().await, (1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_keeps_the_grace_period_that_follows_the_loss_of_all_nodes() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.set(0..3, State::Mute);
+    cluster.run(60).await;
+    cluster.set(0..2, State::Healthy);
+    cluster.run(2).await;
+    cluster.change_leader();
+    cluster.run(30).await;
+    assert_eq!(cluster.lost().await, (1, 0));
+    cluster.run(30).await;
     assert_eq!(cluster.lost().await, (1, 1));
 }
