@@ -339,3 +339,71 @@ async fn a_headless_service_that_omits_its_families_gets_the_default_ones() {
     let replaced = world.update("services", service("a", spec)).await.unwrap();
     assert_eq!(replaced["spec"]["ipFamilies"], json!(["IPv4"]));
 }
+
+#[tokio::test]
+async fn the_first_addresses_and_node_ports_are_allocated_last() {
+    let service_cidrs = vec!["10.9.0.0/27".parse().unwrap()];
+    let options =
+        Options { service_cidrs, node_port_min: 30_000, node_port_max: 30_029, ..Options::default() };
+    let world = with_options(options).await;
+    world.populate().await;
+    for n in 0..15 {
+        let spec = json!({"type": "NodePort", "ports": ports()});
+        let spec = create_service(&world, &format!("s{n}"), spec).await.unwrap()["spec"].take();
+        let address: std::net::Ipv4Addr = spec["clusterIP"].as_str().unwrap().parse().unwrap();
+        assert_eq!(address.octets()[3] > 16, n < 14, "{spec}");
+        assert_eq!(spec["ports"][0]["nodePort"].as_u64().unwrap() >= 30_016, n < 14, "{spec}");
+    }
+}
+
+/// Returns a server with narrower ranges than those from which the Service `a` got its address and node port.
+async fn narrowed_world() -> World {
+    let before = world().await;
+    let spec = json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": 32_000}]});
+    create_service(&before, "a", spec).await.unwrap();
+    let service_cidrs = vec!["10.9.0.0/24".parse().unwrap()];
+    let options = Options { service_cidrs, node_port_max: 31_000, ..Options::default() };
+    let after = World::start(before.kv.clone(), options, Default::default()).await;
+    after.registry.ready().await.unwrap();
+    after
+}
+
+#[tokio::test]
+async fn a_service_keeps_a_node_port_that_has_left_the_range() {
+    let (world, target) = (narrowed_world().await, at("services", "a"));
+    world.merge(&target, json!({"spec": {"selector": {"a": "b"}}})).await.unwrap();
+    let moved = json!({"spec": {"ports": [{"port": 80, "nodePort": 32_001}]}});
+    assert_eq!(world.merge(&target, moved).await.unwrap_err().code, 422);
+}
+
+#[tokio::test]
+async fn a_cluster_whose_primary_family_is_ipv6_honors_the_requested_families() {
+    let service_cidrs = ["2001:db8:1::/108", "10.0.0.0/16"].map(|cidr| cidr.parse().unwrap()).into();
+    let world = with_options(Options { service_cidrs, ..Options::default() }).await;
+    world.populate().await;
+    let (four_first, six_first): (&[&str], &[&str]) = (&["IPv4", "IPv6"], &["IPv6", "IPv4"]);
+    let mut cases = vec![
+        ("SingleStack", &six_first[..0], Some(&six_first[..1])),
+        ("SingleStack", four_first, None),
+        ("SingleStack", six_first, None),
+    ];
+    for policy in ["PreferDualStack", "RequireDualStack"] {
+        cases.push((policy, &six_first[..0], Some(six_first)));
+        for order in [four_first, six_first] {
+            cases.extend([(policy, &order[..1], Some(order)), (policy, order, Some(order))]);
+        }
+    }
+    for (n, (policy, families, expected)) in cases.into_iter().enumerate() {
+        let spec =
+            json!({"ipFamilyPolicy": policy, "ipFamilies": families, "clusterIPs": [], "ports": ports()});
+        let created = create_service(&world, &format!("s{n}"), spec.clone()).await;
+        let found = created.ok().map(|created| {
+            let family = |ip: &Value| if ip.as_str().unwrap().contains(':') { "IPv6" } else { "IPv4" };
+            let found: Vec<_> =
+                created["spec"]["clusterIPs"].as_array().unwrap().iter().map(family).collect();
+            assert_eq!(created["spec"]["ipFamilies"], json!(found));
+            found
+        });
+        assert_eq!(found.as_deref(), expected, "{spec}");
+    }
+}

@@ -57,10 +57,11 @@ impl Claims for ServiceClaims {
         if text(object, "/spec/clusterIP") != NONE {
             addresses(allocations, &own, object)?;
         }
+        if is_external(object) {
+            check_node_ports(options, &own, object)?;
+        }
         if allocates_node_ports(object) {
             node_ports(options, allocations, &own, old.is_none(), object)?;
-        } else if is_external(object) {
-            check_node_ports(options, object)?;
         }
         health_check_port(options, &|number| allocations.has(&Claim::Port(number)), old, object)
     }
@@ -99,11 +100,9 @@ pub(super) fn families(options: &Options, object: &mut Value) -> Result<(), Stat
     let available: Vec<_> = options.service_cidrs.iter().map(family).collect();
     let mut wanted: Vec<String> =
         items(object.pointer("/spec/ipFamilies")).filter_map(Value::as_str).map(str::to_owned).collect();
-    if wanted.is_empty() {
-        let given =
-            items(object.pointer("/spec/clusterIPs")).filter_map(|ip| ip.as_str()?.parse::<IpAddr>().ok());
-        wanted = given.map(|ip| if ip.is_ipv4() { "IPv4" } else { "IPv6" }.to_owned()).collect();
-    }
+    let given = items(object.pointer("/spec/clusterIPs")).skip(wanted.len());
+    let given = given.filter_map(|ip| ip.as_str()?.parse::<IpAddr>().ok());
+    wanted.extend(given.map(|ip| if ip.is_ipv4() { "IPv4" } else { "IPv6" }.to_owned()));
     let is_foreign = dual_stack::has_foreign_endpoints(object);
     let policy = dual_stack::policy(object).to_owned();
     if !is_foreign {
@@ -171,26 +170,31 @@ fn is_usable(cidr: &IpNet, ip: IpAddr) -> bool {
     cidr.contains(&ip) && ip != cidr.network() && !(ip.is_ipv4() && ip == cidr.broadcast())
 }
 
-/// Returns the number of addresses at the start of a range that are reserved for static assignment
-/// (upstream's formula).
-fn static_band_size(size: u64) -> u64 {
-    if size < 16 { 0 } else { (size / 16).clamp(16, 256) }
+/// Returns the offsets of a range of `size` values in the order of dynamic allocation. The first `reserved`
+/// values are meant for static assignment, so they come last. The others start at a random one.
+fn candidates(size: u64, reserved: u64) -> impl Iterator<Item = u64> {
+    let start = reserved + clock::pick(size - reserved);
+    (start..size).chain(reserved..start).chain(0..reserved)
 }
 
-/// Picks a random free address from the upper band of the range, or from the reserved lower band if that is
-/// full.
+/// Returns the node ports in the order of dynamic allocation (KEP-3668).
+fn port_candidates(options: &Options) -> impl Iterator<Item = u16> + use<> {
+    let first = u64::from(options.node_port_min);
+    let size = u64::from(options.node_port_max) - first + 1;
+    let reserved = if size <= 16 { 0 } else { (size / 32).clamp(16, 128) };
+    candidates(size, reserved).filter_map(move |offset| u16::try_from(first + offset).ok())
+}
+
+/// Picks a free address, avoiding the band for static assignment that follows the network address (KEP-3070).
 fn free_address(cidr: &IpNet, allocations: &Allocations, own: &BTreeSet<Claim>) -> Option<IpAddr> {
     let bits = u32::from(cidr.max_prefix_len() - cidr.prefix_len()).min(20);
     let size = 1u64 << bits;
-    let low = static_band_size(size).max(1);
-    let free = |offset: u64| {
-        let ip = nth(cidr, offset)?;
+    let reserved = if size <= 16 { 0 } else { (size / 16).clamp(16, 256) };
+    candidates(size - 1, reserved).find_map(|offset| {
+        let ip = nth(cidr, offset + 1)?;
         let claim = Claim::Address(ip);
         (is_usable(cidr, ip) && (!allocations.has(&claim) || own.contains(&claim))).then_some(ip)
-    };
-    let start = clock::pick(size - low);
-    let upper = (0..size - low).map(|step| low + (start + step) % (size - low));
-    upper.chain(1..low).find_map(free)
+    })
 }
 
 fn nth(cidr: &IpNet, offset: u64) -> Option<IpAddr> {
@@ -202,12 +206,15 @@ fn nth(cidr: &IpNet, offset: u64) -> Option<IpAddr> {
     }
 }
 
-fn check_node_ports(options: &Options, object: &Value) -> Result<(), Status> {
+/// Requires new node ports to be in the range. A Service keeps the ports that it got from an earlier range.
+fn check_node_ports(options: &Options, own: &BTreeSet<Claim>, object: &Value) -> Result<(), Status> {
     for (at, exposed) in items(object.pointer("/spec/ports")).enumerate() {
         let Some(number) = exposed.get("nodePort").and_then(Value::as_i64).filter(|n| *n != 0) else {
             continue;
         };
-        if !(i64::from(options.node_port_min)..=i64::from(options.node_port_max)).contains(&number) {
+        let is_own = u16::try_from(number).is_ok_and(|number| own.contains(&Claim::Port(number)));
+        if !is_own && !(i64::from(options.node_port_min)..=i64::from(options.node_port_max)).contains(&number)
+        {
             let why = format!(
                 "provided port is not in the valid range. The range of valid ports is {}-{}",
                 options.node_port_min, options.node_port_max
@@ -229,11 +236,7 @@ fn node_ports(
     is_new: bool,
     object: &mut Value,
 ) -> Result<(), Status> {
-    check_node_ports(options, object)?;
-    let (low, count) = (options.node_port_min, u64::from(options.node_port_max - options.node_port_min) + 1);
-    let mut here: BTreeSet<u16> = items(object.pointer("/spec/ports"))
-        .filter_map(|p| u16::try_from(p.get("nodePort")?.as_u64()?).ok())
-        .collect();
+    let mut here = ServiceClaims.of(object);
     let Some(ports) = object.pointer_mut("/spec/ports").and_then(Value::as_array_mut) else { return Ok(()) };
     for at in 0..ports.len() {
         if node_port(&ports[at]).is_some() {
@@ -243,16 +246,13 @@ fn node_ports(
             set(&mut ports[at], &["nodePort"], number);
             continue;
         }
-        let start = clock::pick(count);
-        let number = (0..count)
-            .filter_map(|step| u16::try_from(u64::from(low) + (start + step) % count).ok())
-            .find(|number| {
-                let claim = Claim::Port(*number);
-                !here.contains(number) && (!allocations.has(&claim) || own.contains(&claim))
-            });
+        let number = port_candidates(options).find(|number| {
+            let claim = Claim::Port(*number);
+            !here.contains(&claim) && (!allocations.has(&claim) || own.contains(&claim))
+        });
         let number =
             number.ok_or_else(|| Status::internal("failed to allocate a nodePort: range is full"))?;
-        here.insert(number);
+        here.insert(Claim::Port(number));
         set(&mut ports[at], &["nodePort"], number);
     }
     Ok(())
@@ -283,11 +283,10 @@ fn health_check_port(
     let (low, high) = (u64::from(options.node_port_min), u64::from(options.node_port_max));
     let here: BTreeSet<u64> =
         items(object.pointer("/spec/ports")).filter_map(|p| p.get("nodePort")?.as_u64()).collect();
-    let is_free = |number: &u64| {
-        !here.contains(number) && u16::try_from(*number).is_ok_and(|number| !is_allocated(number))
-    };
-    let (before, start) = (old.and_then(given), low + clock::pick(high - low + 1));
-    let Some(number) = given(object).or(before).or_else(|| (start..=high).chain(low..start).find(is_free))
+    let is_free = |number: &u16| !here.contains(&u64::from(*number)) && !is_allocated(*number);
+    let before = old.and_then(given);
+    let Some(number) =
+        given(object).or(before).or_else(|| port_candidates(options).find(is_free).map(u64::from))
     else {
         return Err(Status::internal("failed to allocate a HealthCheck NodePort: range is full"));
     };
@@ -297,6 +296,12 @@ fn health_check_port(
         let why =
             format!("provided port is not in the valid range. The range of valid ports is {low}-{high}");
         return Err(invalid(object, Cause::invalid("spec.healthCheckNodePort", &number.into(), &why)));
+    }
+    // The proxy would forward the health checks to the endpoints. Stored Services can still be updated.
+    let was_shared = items(old.and_then(|old| old.pointer("/spec/ports"))).any(|p| p["nodePort"] == number);
+    if here.contains(&number) && !(was_shared && Some(number) == before) {
+        let why = "provided port is already allocated";
+        return Err(invalid(object, Cause::invalid("spec.healthCheckNodePort", &number.into(), why)));
     }
     set(object, &["spec", "healthCheckNodePort"], number);
     Ok(())
@@ -318,6 +323,7 @@ mod tests {
         assert_eq!(chosen(None, service("Cluster", 0)), Some(0));
         assert_eq!(chosen(Some(service("Local", 31_000)), service("Local", 0)), Some(31_000));
         assert_eq!(chosen(None, service("Local", 22)), None);
+        assert_eq!(chosen(None, service("Local", 30_000)), None);
     }
 
     #[test]
@@ -349,6 +355,8 @@ mod tests {
         }
         let refused = chosen(single, json!({"ipFamilyPolicy": REQUIRE_DUAL_STACK})).unwrap_err();
         assert!(refused.contains("this cluster is not configured for dual-stack services"), "{refused}");
+        let both = json!({"ipFamilyPolicy": PREFER_DUAL_STACK, "ipFamilies": ["IPv4"], "clusterIPs": ["10.0.0.5", "fd00::5"]});
+        assert!(chosen(single, both).unwrap_err().contains("not configured"));
         let refused = chosen(single, json!({"ipFamilies": ["IPv6"]})).unwrap_err();
         assert!(refused.contains("spec.ipFamilies[0]: Invalid value: \"IPv6\": not configured"), "{refused}");
     }
