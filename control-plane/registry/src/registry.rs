@@ -356,9 +356,21 @@ impl Registry {
     }
 
     /// Repairs Service allocations, for example after manual edits: allocates the IPs and ports that Services
-    /// use, and releases the rest.
+    /// use, and releases the rest. Records Events about the affected Services.
     #[boxed]
     pub async fn repair_claims(&self) -> Result<(), Status> {
+        for event in self.repair_claims_unreported().await? {
+            let events = GroupVersionResource::new("", "v1", "events");
+            let target = Target::new(events, api::meta::namespace(&event), "");
+            // The Event may exist already, or its namespace may be terminating.
+            _ = self.create(&Caller::server(), &target, event, &WriteOptions::default()).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the Events instead of recording them, so that no admission webhook can delay the caller.
+    #[boxed]
+    pub(crate) async fn repair_claims_unreported(&self) -> Result<Vec<Value>, Status> {
         self.core.repair_claims().await
     }
 

@@ -64,8 +64,11 @@ pub(super) fn spawn(
         }
         is_bootstrapped.cancel();
         let emulation = upgrade::emulation::end(registry.clone(), version).boxed();
-        let maintenance =
-            futures::future::join(stop.run_until_cancelled(emulation), presence.run(stop.clone()));
+        let maintenance = futures::future::join3(
+            stop.run_until_cancelled(emulation),
+            stop.run_until_cancelled(repair_allocations(&registry).boxed()),
+            presence.run(stop.clone()),
+        );
         tokio::select! {
             biased;
             _ = maintenance => {}
@@ -73,6 +76,16 @@ pub(super) fn spawn(
         }
         Ok(())
     });
+}
+
+/// Repairs Service allocations periodically. A deleted IPAddress would let two Services get the same address.
+async fn repair_allocations(registry: &Registry) {
+    loop {
+        tokio::time::sleep(crate::limits::ALLOCATION_REPAIR_INTERVAL).await;
+        if let Err(why) = registry.repair_claims().await {
+            tracing::debug!(%why, "cannot repair the allocations of Services");
+        }
+    }
 }
 
 async fn log_progress(progress: Progress, is_bootstrapped: CancellationToken, stop: CancellationToken) {

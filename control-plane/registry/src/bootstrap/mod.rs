@@ -46,7 +46,7 @@ pub async fn ensure(registry: &Registry) -> Result<(), Status> {
         create_first(registry, "networking.k8s.io", "ingressclasses", vec![objects::ingress_class()]).await?;
     }
     publish_versions(registry).await?;
-    registry.repair_claims().await
+    registry.repair_claims_unreported().await.map(drop)
 }
 
 /// Creates a default role or binding, or adds the rules and subjects that this version needs.

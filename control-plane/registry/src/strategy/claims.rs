@@ -38,6 +38,8 @@ pub struct Allocations {
     pub(crate) ports: Snapshot,
     /// The CIDRs to allocate from, in order of preference.
     pub(crate) ranges: Vec<IpNet>,
+    /// All CIDRs, including those that no longer allocate addresses.
+    pub(crate) known: Vec<IpNet>,
 }
 
 impl Allocations {

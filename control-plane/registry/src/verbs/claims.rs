@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use api::Status;
 use serde_json::{Value, json};
-use store_client::{Compare, KeyRange, Op, Revision, Txn};
+use store_client::{Compare, KeyRange, Op, Revision};
 
 use super::Core;
 use crate::{
@@ -16,6 +16,10 @@ use crate::{
         service_cidr,
     },
 };
+
+/// The label that identifies the manager of an IPAddress, and its value for cluster IPs.
+pub(super) const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
+pub(super) const ALLOCATOR: &str = "ipallocator.k8s.io";
 
 impl Core {
     /// Picks the cluster IPs and node ports that a Service leaves unspecified, and returns the transaction
@@ -62,7 +66,7 @@ impl Core {
         }
     }
 
-    async fn allocations(&self) -> Result<Allocations, Status> {
+    pub(super) async fn allocations(&self) -> Result<Allocations, Status> {
         let cache = |plural: &str| self.cache_of("networking.k8s.io", "v1", plural);
         let addresses =
             cache("ipaddresses").ok_or_else(|| Status::internal("IP addresses are not served"))?;
@@ -74,59 +78,13 @@ impl Core {
         let reached = self.storage.applied_revision();
         let cidrs = cidrs.snapshot(reached).iter().map(|cidr| cidr.tree()).collect::<Result<Vec<_>, _>>()?;
         let ranges = service_cidr::allocatable(&self.options.service_cidrs, &cidrs);
-        Ok(Allocations { addresses: addresses.snapshot(reached), ports: ports.snapshot(reached), ranges })
-    }
-
-    /// Reconciles the stored cluster IP and node port allocations with the Services. A Service and its
-    /// allocations are written in one transaction, so they differ only after manual edits.
-    pub(crate) async fn repair_claims(&self) -> Result<(), Status> {
-        let services = api::GroupVersionResource::new("", "v1", "services");
-        let Some(row) = self.catalog.load().get(&services).cloned() else { return Ok(()) };
-        let Some(claims) = row.strategy.claims() else { return Ok(()) };
-        // Read the allocations before the Services, so that the Service snapshot includes the owner of every
-        // allocation.
-        let allocations = self.allocations().await?;
-        let cache = self.cache(&row)?;
-        let services = self.storage.current(&cache).await?;
-        let mut wanted = BTreeSet::new();
-        for service in services.iter() {
-            let tree = service.tree()?;
-            for claim in claims.of(&tree) {
-                if !allocations.has(&claim) {
-                    self.restore_claim(&claim, &tree).await?;
-                }
-                wanted.insert(claim);
-            }
-        }
-        for (prefix, holders) in self.holders(&allocations) {
-            for holder in holders.iter() {
-                let name = holder.name.as_str();
-                let claim = name.parse().map(Claim::Address).or_else(|_| name.parse().map(Claim::Port));
-                let ours = holder.labels.is_empty()
-                    || holder.labels.iter().any(|(_, value)| value == "ipallocator.k8s.io");
-                if ours && claim.is_ok_and(|claim| !wanted.contains(&claim)) {
-                    let key = format!("{prefix}{name}");
-                    let compare = vec![Compare::mod_revision(key.clone(), Revision(holder.revision))];
-                    let txn = Txn { compare, success: vec![Op::delete(key)], failure: Vec::new() };
-                    self.storage.request(self.storage.kv.txn(txn)).await?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn holders<'h>(&self, allocations: &'h Allocations) -> [(String, &'h crate::Snapshot); 2] {
-        let addresses = crate::catalog::prefix("networking.k8s.io", "ipaddresses");
-        [(addresses, &allocations.addresses), (super::core::ports_location().prefix, &allocations.ports)]
-    }
-
-    async fn restore_claim(&self, claim: &Claim, holder: &Value) -> Result<(), Status> {
-        let key = self.claim_key(claim);
-        let put = Op::put(key.clone(), codec::encode(&record(claim, holder))?);
-        let compare = vec![Compare::mod_revision(key, Revision(0))];
-        let txn = Txn { compare, success: vec![put], failure: Vec::new() };
-        self.storage.request(self.storage.kv.txn(txn)).await?;
-        Ok(())
+        let known = cidrs.iter().flat_map(service_cidr::ranges).chain(ranges.iter().copied()).collect();
+        Ok(Allocations {
+            addresses: addresses.snapshot(reached),
+            ports: ports.snapshot(reached),
+            ranges,
+            known,
+        })
     }
 
     fn exchange(
@@ -147,7 +105,7 @@ impl Core {
         Ok(side)
     }
 
-    fn claim_key(&self, claim: &Claim) -> bytes::Bytes {
+    pub(super) fn claim_key(&self, claim: &Claim) -> bytes::Bytes {
         let prefix = match claim {
             Claim::Address(_) => crate::catalog::prefix("networking.k8s.io", "ipaddresses"),
             Claim::Port(_) => super::core::ports_location().prefix,
@@ -158,16 +116,15 @@ impl Core {
 
 /// Builds the stored record of a cluster IP or node port allocation. For a cluster IP, it is the `IPAddress`
 /// object that upstream would create.
-fn record(claim: &Claim, holder: &Value) -> Value {
+pub(super) fn record(claim: &Claim, holder: &Value) -> Value {
     let parent = json!({"resource": "services", "namespace": api::meta::namespace(holder),
         "name": api::meta::name(holder)});
     let mut metadata = json!({"name": claim.name(), "uid": clock::uid(), "creationTimestamp": clock::now()});
     match claim {
         Claim::Address(ip) => {
             let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
-            metadata["generation"] = json!(1);
             metadata["labels"] = json!({"ipaddress.kubernetes.io/ip-family": family,
-                "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"});
+                MANAGED_BY: ALLOCATOR});
             json!({"apiVersion": "networking.k8s.io/v1", "kind": "IPAddress", "metadata": metadata,
                 "spec": {"parentRef": parent}})
         }

@@ -24,6 +24,7 @@ mod modify;
 pub(crate) mod patch;
 mod quota;
 mod registration;
+mod repair;
 mod scale;
 mod ttl;
 mod unsafe_delete;

@@ -173,6 +173,7 @@ async fn repair_releases_unused_allocations() {
     let stray = json!({"metadata": {"name": "10.96.0.77", "labels": {"ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"}},
         "spec": {"parentRef": {"resource": "services", "namespace": "d", "name": "gone"}}});
     world.create("ipaddresses", stray).await.unwrap();
+    world.create("namespaces", json!({"metadata": {"name": "default"}})).await.unwrap();
     let created = create_service(&world, "a", json!({"ports": ports()})).await.unwrap();
     let ip = created["spec"]["clusterIP"].as_str().unwrap();
     world.delete("ipaddresses", ip, Value::Null).await.unwrap();
@@ -180,6 +181,9 @@ async fn repair_releases_unused_allocations() {
     world.registry.repair_claims().await.unwrap();
     assert_eq!(world.get("ipaddresses", "10.96.0.77").await.unwrap_err().code, 404);
     world.get("ipaddresses", ip).await.unwrap();
+    let mut event = at("events", "10.96.0.77.ipaddressnotallocated");
+    event.scope.namespace = "default".into();
+    assert_eq!(world.read(&event).await.unwrap()["reason"], "IPAddressNotAllocated");
 }
 
 async fn dual_stack_world() -> World {
@@ -406,4 +410,32 @@ async fn a_cluster_whose_primary_family_is_ipv6_honors_the_requested_families() 
         });
         assert_eq!(found.as_deref(), expected, "{spec}");
     }
+}
+
+#[tokio::test]
+async fn repair_replaces_only_the_addresses_of_services() {
+    let world = world().await;
+    create_service(&world, "a", json!({"clusterIP": "10.96.0.77", "ports": ports()})).await.unwrap();
+    world.delete("ipaddresses", "10.96.0.77", Value::Null).await.unwrap();
+    for name in ["10.96.0.77", "10.96.0.78"] {
+        let spec = json!({"parentRef": {"group": "example.com", "resource": "gateways", "name": "g"}});
+        world.create("ipaddresses", json!({"metadata": {"name": name}, "spec": spec})).await.unwrap();
+    }
+    world.list("ipaddresses", Default::default()).await.unwrap();
+    world.registry.repair_claims().await.unwrap();
+    for (name, parent) in [("10.96.0.77", "a"), ("10.96.0.78", "g")] {
+        let address = world.get("ipaddresses", name).await.unwrap();
+        assert_eq!(address["spec"]["parentRef"]["name"], parent);
+    }
+    assert_eq!(names(&world.list("events", Default::default()).await.unwrap()), ["a.clusteripnotallocated"]);
+}
+
+#[tokio::test]
+async fn repair_reports_allocations_that_are_out_of_range_once() {
+    let world = narrowed_world().await;
+    for _ in 0..2 {
+        world.registry.repair_claims().await.unwrap();
+    }
+    let events = world.list("events", Default::default()).await.unwrap();
+    assert_eq!(names(&events), ["a.clusteripoutofrange", "a.portoutofrange"]);
 }
