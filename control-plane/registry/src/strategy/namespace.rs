@@ -7,7 +7,7 @@ use super::{
     Context, NameRule, Selectable, Strategy,
     rules::{OLD_FINALIZERS, items},
 };
-use crate::tree::{copy, set, set_default};
+use crate::tree::{copy, set, set_default, take};
 
 /// The Namespace strategy.
 pub(super) struct Namespace;
@@ -26,6 +26,13 @@ impl Strategy for Namespace {
         FIELDS
     }
 
+    /// Admission selects a namespace by its own labels, so the name label must be set first.
+    fn defaults(&self, object: &mut Value) {
+        if !api::meta::name(object).is_empty() {
+            label(object);
+        }
+    }
+
     fn prepare_create(&self, _: Context<'_>, object: &mut Value) {
         set(object, &["status"], json!({"phase": "Active"}));
         set_default(object, &["spec", "finalizers"], json!([]));
@@ -38,6 +45,10 @@ impl Strategy for Namespace {
 
     fn prepare_update(&self, _: Context<'_>, old: &Value, new: &mut Value) {
         copy(old, new, &["spec", "finalizers"]);
+        label(new);
+    }
+
+    fn prepare_status(&self, _: Context<'_>, _: &Value, new: &mut Value) {
         label(new);
     }
 
@@ -62,6 +73,7 @@ impl Strategy for Namespace {
 
     fn prepare_terminating(&self, object: &mut Value) {
         set(object, &["status", "phase"], "Terminating");
+        take(object, &["metadata", "deletionGracePeriodSeconds"]);
     }
 
     fn blocks_deletion(&self, object: &Value) -> bool {
@@ -78,4 +90,16 @@ fn label(object: &mut Value) {
 /// Whether a namespace is protected from deletion.
 pub(crate) fn is_immortal(name: &str) -> bool {
     IMMORTAL.contains(&name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_label_is_a_default_so_that_admission_sees_it() {
+        let mut object = json!({"metadata": {"name": "a"}});
+        Namespace.defaults(&mut object);
+        assert_eq!(object["metadata"]["labels"], json!({"kubernetes.io/metadata.name": "a"}));
+    }
 }

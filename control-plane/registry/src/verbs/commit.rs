@@ -143,7 +143,7 @@ impl Write<'_> {
                 self.row.strategy.prepare_status(self.context(), old, new);
                 self.complete_status(new);
             }
-            Facet::Finalize => {}
+            Facet::Finalize => self.row.strategy.prepare_status(self.context(), old, new),
         }
     }
 
@@ -236,9 +236,7 @@ impl Write<'_> {
             metadata::validate_finalizers(old, object, &mut causes);
         }
         // A status update cannot invalidate the spec, so it skips spec validation.
-        if matches!(self.facet, Facet::Main | Facet::Scale | Facet::EphemeralContainers | Facet::Resize)
-            || old.is_none()
-        {
+        if !matches!(self.facet, Facet::Status | Facet::Approval) || old.is_none() {
             let check = |object: &Value, causes: &mut Vec<Cause>| {
                 strategy.validate(object, causes);
                 if !self.row.is_custom() {

@@ -303,7 +303,8 @@ fn plan_deletion(row: &Resource, parsed_options: &ParsedOptions, old: &Value, no
     let requested_s = parsed_options.grace_s.map(|seconds| if seconds < 0 { 1 } else { seconds });
     let shorter_s = requested_s.filter(|seconds| *seconds < before_s);
     // A repeated deletion has an effect during the grace period only if it shortens the period.
-    if meta::is_terminating(old) && before_s > 0 && shorter_s.is_none() {
+    let must_wait = before_s > 0 && shorter_s.is_none() || row.strategy.blocks_deletion(old);
+    if meta::is_terminating(old) && must_wait {
         return DeletionPlan::Unchanged;
     }
     let mut object = old.clone();

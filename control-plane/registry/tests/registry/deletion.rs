@@ -182,6 +182,9 @@ async fn a_namespace_stays_until_it_is_finalized() {
     let marked = terminating(world.delete("namespaces", "d", Value::Null).await.unwrap());
     assert_eq!(marked["status"]["phase"], json!("Terminating"));
     assert_eq!(marked["spec"]["finalizers"], json!(["kubernetes"]));
+    assert!(marked["metadata"]["deletionGracePeriodSeconds"].is_null());
+    let again = world.delete("namespaces", "d", json!({"propagationPolicy": "Orphan"})).await.unwrap();
+    assert_eq!(terminating(again), marked);
     let refused = world.create("configmaps", config_map("a", json!({}))).await.unwrap_err();
     assert_eq!(refused.reason, Some(Reason::Forbidden));
     assert_eq!(

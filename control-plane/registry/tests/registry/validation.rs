@@ -119,3 +119,17 @@ async fn the_accepted_names_of_a_crd_are_validated() {
         assert!(refused.message.contains(&format!("status.acceptedNames.{field}")), "{refused}");
     }
 }
+
+#[tokio::test]
+async fn a_namespace_subresource_cannot_forge_the_name_label_or_add_an_invalid_finalizer() {
+    const LABEL: &str = "kubernetes.io/metadata.name";
+    let world = world().await;
+    for subresource in ["status", "finalize"] {
+        let forged = json!({"metadata": {"name": "d", "labels": {LABEL: "kube-system"}}});
+        let stored = world.update_at(&at("namespaces", "d").subresource(subresource), forged).await.unwrap();
+        assert_eq!(stored["metadata"]["labels"][LABEL], "d");
+    }
+    let invalid = json!({"metadata": {"name": "d"}, "spec": {"finalizers": ["a b"]}});
+    let refused = world.update_at(&at("namespaces", "d").subresource("finalize"), invalid).await.unwrap_err();
+    assert_eq!(refused.code, 422);
+}
