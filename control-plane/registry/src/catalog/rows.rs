@@ -3,8 +3,10 @@
 use api::KubernetesVersion;
 
 use super::WriteRule::{
-    self, AnnotationGeneration, AnyFinalizer, AnyLaterPrefix, ConditionalUpdate, CreateOnUpdate, Generation,
-    Heartbeats, ParsedWhole, Registration, ReturnsDeleted, StatusKeepsLabels, StatusKeepsOwners, StatusOnly,
+    self, AnnotationGeneration, AnyFinalizer, AnyLaterPrefix, ConditionalUpdate, CreateOnUpdate,
+    DeletesEndpoints, FixedGeneration, Generation, Heartbeats, KeepsSystemObjects, LabelGeneration,
+    LateGeneration, NoPropagation, ParsedWhole, Registration, ReturnsDeleted, StatusKeepsLabels,
+    StatusKeepsOwners, StatusOnly,
 };
 
 /// The discovery information, routing and write rules of a built-in resource.
@@ -152,8 +154,8 @@ pub(super) static ROWS: &[Row] = &[
     cluster("", "v1", "ComponentStatus", "componentstatuses").short(&["cs"]).verbs(READ),
     namespaced("", "v1", "ConfigMap", "configmaps").short(&["cm"]),
     namespaced("", "v1", "Endpoints", "endpoints").short(&["ep"]).rules(&[CreateOnUpdate]),
-    namespaced("", "v1", "Event", "events").short(&["ev"]).rules(&[CreateOnUpdate]),
-    namespaced("", "v1", "LimitRange", "limitranges").short(&["limits"]),
+    namespaced("", "v1", "Event", "events").short(&["ev"]).rules(&[CreateOnUpdate, NoPropagation]),
+    namespaced("", "v1", "LimitRange", "limitranges").short(&["limits"]).rules(&[CreateOnUpdate]),
     cluster("", "v1", "Namespace", "namespaces")
         .short(&["ns"])
         .verbs(NO_COLLECTION)
@@ -206,7 +208,7 @@ pub(super) static ROWS: &[Row] = &[
         .short(&["svc"])
         .all()
         .subs(&[sub("proxy", "v1", "ServiceProxyOptions", PROXY), own("status", WRITE)])
-        .rules(&[ReturnsDeleted, AnyLaterPrefix]),
+        .rules(&[ReturnsDeleted, AnyLaterPrefix, CreateOnUpdate, DeletesEndpoints]),
     cluster("apiregistration.k8s.io", "v1", "APIService", "apiservices")
         .category(&["api-extensions"])
         .subs(STATUS)
@@ -236,7 +238,7 @@ pub(super) static ROWS: &[Row] = &[
     namespaced("events.k8s.io", "v1", "Event", "events")
         .short(&["ev"])
         .stored_as("", "v1")
-        .rules(&[CreateOnUpdate]),
+        .rules(&[CreateOnUpdate, NoPropagation]),
     cluster("authentication.k8s.io", "v1", "SelfSubjectReview", "selfsubjectreviews").verbs(CREATE),
     cluster("authentication.k8s.io", "v1", "TokenReview", "tokenreviews").verbs(CREATE),
     namespaced(AUTHZ, "v1", "LocalSubjectAccessReview", "localsubjectaccessreviews").verbs(CREATE),
@@ -272,7 +274,7 @@ pub(super) static ROWS: &[Row] = &[
         .rules(&[ConditionalUpdate, StatusOnly]),
     namespaced(NET, "v1", "Ingress", "ingresses").short(&["ing"]).subs(STATUS).rules(&[Generation]),
     cluster(NET, "v1", "IngressClass", "ingressclasses").rules(&[Generation]),
-    cluster(NET, "v1", "IPAddress", "ipaddresses").short(&["ip"]).rules(&[Generation]),
+    cluster(NET, "v1", "IPAddress", "ipaddresses").short(&["ip"]),
     namespaced(NET, "v1", "NetworkPolicy", "networkpolicies").short(&["netpol"]).rules(&[Generation]),
     cluster(NET, "v1", "ServiceCIDR", "servicecidrs").subs(STATUS).rules(&[StatusOnly]),
     namespaced("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets")
@@ -283,7 +285,11 @@ pub(super) static ROWS: &[Row] = &[
     cluster(RBAC, "v1", "ClusterRole", "clusterroles").rules(&[CreateOnUpdate]),
     namespaced(RBAC, "v1", "RoleBinding", "rolebindings").rules(&[CreateOnUpdate]),
     namespaced(RBAC, "v1", "Role", "roles").rules(&[CreateOnUpdate]),
-    cluster(STORAGE, "v1", "CSIDriver", "csidrivers").rules(&[ConditionalUpdate, ReturnsDeleted]),
+    cluster(STORAGE, "v1", "CSIDriver", "csidrivers").rules(&[
+        ConditionalUpdate,
+        ReturnsDeleted,
+        LateGeneration,
+    ]),
     cluster(STORAGE, "v1", "CSINode", "csinodes").rules(&[ConditionalUpdate, ReturnsDeleted]),
     namespaced(STORAGE, "v1", "CSIStorageCapacity", "csistoragecapacities").rules(&[ConditionalUpdate]),
     cluster(STORAGE, "v1", "StorageClass", "storageclasses").short(&["sc"]).rules(&[ReturnsDeleted]),
@@ -319,9 +325,11 @@ pub(super) static ROWS: &[Row] = &[
         .category(&["api-extensions"])
         .subs(STATUS)
         .rules(&[Generation, ConditionalUpdate, AnyFinalizer, AnyLaterPrefix]),
-    cluster("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses")
-        .short(&["pc"])
-        .rules(&[Generation, AnyLaterPrefix]),
+    cluster("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses").short(&["pc"]).rules(&[
+        FixedGeneration,
+        AnyLaterPrefix,
+        KeepsSystemObjects,
+    ]),
     namespaced("coordination.k8s.io", "v1", "Lease", "leases").rules(&[
         ConditionalUpdate,
         CreateOnUpdate,
@@ -329,8 +337,13 @@ pub(super) static ROWS: &[Row] = &[
         AnyLaterPrefix,
         Heartbeats,
     ]),
-    cluster("node.k8s.io", "v1", "RuntimeClass", "runtimeclasses").rules(&[ConditionalUpdate, AnyFinalizer]),
-    namespaced("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices").rules(&[Generation]),
+    cluster("node.k8s.io", "v1", "RuntimeClass", "runtimeclasses").rules(&[
+        ConditionalUpdate,
+        AnyFinalizer,
+        CreateOnUpdate,
+    ]),
+    namespaced("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices")
+        .rules(&[Generation, LabelGeneration]),
     cluster(DRA, "v1", "DeviceClass", "deviceclasses").rules(&[Generation, ReturnsDeleted]),
     cluster(DRA, "v1", "DeviceTaintRule", "devicetaintrules").subs(STATUS).since(V1_37).rules(&[
         Generation,
@@ -349,7 +362,7 @@ pub(super) static ROWS: &[Row] = &[
     cluster("storagemigration.k8s.io", "v1", "StorageVersionMigration", "storageversionmigrations")
         .subs(STATUS)
         .since(V1_37)
-        .rules(&[StatusOnly]),
+        .rules(&[StatusOnly, ConditionalUpdate]),
     // Metrics are collected on request. An extension API server may take over this group.
     cluster("metrics.k8s.io", "v1", "NodeMetrics", "nodes").verbs(READ).since(V1_37),
     namespaced("metrics.k8s.io", "v1", "PodMetrics", "pods").verbs(READ).since(V1_37),

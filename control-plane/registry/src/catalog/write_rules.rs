@@ -12,6 +12,18 @@ pub(crate) enum WriteRule {
     Generation,
     /// The generation also counts changes of the annotations, because the controller acts on them.
     AnnotationGeneration,
+    /// The generation also counts changes of the labels.
+    LabelGeneration,
+    /// The generation is 1, and no update changes it.
+    FixedGeneration,
+    /// The generation counts changes of the spec, but a new object has none.
+    LateGeneration,
+    /// A deletion ignores the propagation policy, because the garbage collector does not watch the resource.
+    NoPropagation,
+    /// An object whose name starts with `system-` cannot be deleted individually.
+    KeepsSystemObjects,
+    /// Removing an object also deletes the Endpoints of the same name.
+    DeletesEndpoints,
     /// A PUT must specify the resource version.
     ConditionalUpdate,
     /// A PUT creates a missing object.

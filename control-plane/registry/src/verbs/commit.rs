@@ -363,7 +363,12 @@ impl Write<'_> {
         let side = self.core.release(self.row, old)?;
         let side = side.and(fence::txn_extras(self.core, self.options.fence.as_ref(), retry).await?);
         let key = self.key(old)?;
-        self.core.writer(self.caller, self.options.dry_run).delete(key, expected, side).await
+        let outcome = self.core.writer(self.caller, self.options.dry_run).delete(key, expected, side).await?;
+        let is_removed = matches!(outcome, Outcome::Done { .. }) && !self.options.dry_run;
+        if is_removed && self.row.has(WriteRule::DeletesEndpoints) {
+            Box::pin(super::delete::delete_endpoints(self.core, self.caller, old)).await;
+        }
+        Ok(outcome)
     }
 
     /// Whether an object is stored in the current storage version with the current encryption key. If not,

@@ -133,6 +133,7 @@ impl ParsedOptions {
         let before: Vec<String> = meta::finalizers(object).map(str::to_owned).collect();
         let has = |name: &str| before.iter().any(|f| f == name);
         let keep = match self.propagation {
+            _ if row.has(WriteRule::NoPropagation) => None,
             Some(Propagation::Orphan) => Some(ORPHAN),
             Some(Propagation::Foreground) => Some(FOREGROUND),
             Some(Propagation::Background) => None,
@@ -163,6 +164,10 @@ pub(crate) async fn delete(call: Call<'_>, delete_options: Value) -> Result<Dele
     if delete_options[unsafe_delete::OPTION] == true {
         return Box::pin(unsafe_delete::delete(call, &row, &delete_options)).await;
     }
+    if row.has(WriteRule::KeepsSystemObjects) && target.name.starts_with("system-") {
+        let why = "this is a system priority class and cannot be deleted";
+        return Err(Status::forbidden(&row.group_resource(), &target.name, why));
+    }
     let mut deletion = delete_object(call, &row, &parsed_options).await?;
     deletion.warnings.extend(row.deletion_warning(&delete_options));
     Ok(deletion)
@@ -181,6 +186,17 @@ pub(super) async fn delete_object(
     let deleted = deleted.or(removal.marked.map(|(_, last)| Deleted::Removed(last)));
     let deleted = deleted.ok_or_else(|| Status::not_found(&row.group_resource(), &call.target.name))?;
     Ok(Deletion { deleted, warnings: admission_warnings.take() })
+}
+
+/// Deletes the Endpoints of a removed Service at once, so that a new Service of the same name does not
+/// inherit them. If this fails, the endpoints controller deletes them.
+pub(super) async fn delete_endpoints(core: &Core, caller: &crate::Caller, service: &Value) {
+    let endpoints = api::GroupVersionResource::new("", "v1", "endpoints");
+    let target = api::objects::Target::new(endpoints, meta::namespace(service), meta::name(service));
+    let Ok(row) = core.row(&target.scope) else { return };
+    let options = crate::WriteOptions::default();
+    let admitted = ParsedOptions { is_admitted: true, ..ParsedOptions::default() };
+    _ = delete_object(Call { core, caller, target: &target, options: &options }, &row, &admitted).await;
 }
 
 struct Removal<'a> {
@@ -324,7 +340,7 @@ fn plan_deletion(row: &Resource, parsed_options: &ParsedOptions, old: &Value, no
     } else if !meta::is_terminating(old) {
         set(&mut object, &["metadata", "deletionTimestamp"], clock::after(now, grace_s));
         set(&mut object, &["metadata", "deletionGracePeriodSeconds"], grace_s);
-        if row.has(WriteRule::Generation) {
+        if row.has(WriteRule::Generation) || meta::generation(old) > 0 {
             set(&mut object, &["metadata", "generation"], meta::generation(old) + 1);
         }
         row.strategy.prepare_terminating(&mut object);

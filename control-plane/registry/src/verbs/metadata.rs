@@ -123,7 +123,7 @@ pub(super) fn begin(row: &Resource, now: &str, object: &mut Value) {
     clear_system_fields(object);
     set(object, &["metadata", "uid"], clock::uid());
     set(object, &["metadata", "creationTimestamp"], now);
-    if row.has(WriteRule::Generation) {
+    if row.has(WriteRule::Generation) || row.has(WriteRule::FixedGeneration) {
         set(object, &["metadata", "generation"], 1);
     }
 }
@@ -175,14 +175,18 @@ pub(super) fn forbid_deletion(row: &Resource, old: &Value, new: &Value) -> Resul
 
 /// Increments the generation if the desired state changed.
 pub(super) fn count_generation(row: &Resource, old: &Value, new: &mut Value) {
-    if row.has(WriteRule::Generation) && is_desired_state_changed(row, old, new) {
+    let is_counted = row.has(WriteRule::Generation) || row.has(WriteRule::LateGeneration);
+    if is_counted && is_desired_state_changed(row, old, new) {
         set(new, &["metadata", "generation"], generation(old) + 1);
     }
 }
 
 fn is_desired_state_changed(row: &Resource, old: &Value, new: &Value) -> bool {
-    const ANNOTATIONS: &str = "/metadata/annotations";
-    if row.has(WriteRule::AnnotationGeneration) && !same(old.at(ANNOTATIONS), new.at(ANNOTATIONS)) {
+    const COUNTED: [(WriteRule, &str); 2] = [
+        (WriteRule::AnnotationGeneration, "/metadata/annotations"),
+        (WriteRule::LabelGeneration, "/metadata/labels"),
+    ];
+    if COUNTED.into_iter().any(|(rule, path)| row.has(rule) && !same(old.at(path), new.at(path))) {
         return true;
     }
     let (Some(old), Some(new)) = (old.as_object(), new.as_object()) else { return false };

@@ -259,3 +259,32 @@ async fn an_administrator_removes_an_object_that_cannot_be_processed() {
         assert_eq!(delete(&world.caller, json!({OPTION: true})).await, 404);
     }
 }
+
+#[tokio::test]
+async fn an_event_ignores_the_propagation_policy() {
+    let world = world().await;
+    let event = json!({"metadata": {"name": "a"}, "involvedObject": {"namespace": "d"}});
+    world.create("events", event).await.unwrap();
+    assert!(is_gone(&world.delete("events", "a", json!({"propagationPolicy": "Foreground"})).await.unwrap()));
+}
+
+#[tokio::test]
+async fn a_service_is_deleted_with_its_endpoints() {
+    let world = world().await;
+    world.create("services", crate::support::service("a", json!({"clusterIP": "None"}))).await.unwrap();
+    world.create("endpoints", json!({"metadata": {"name": "a"}})).await.unwrap();
+    for (options, is_kept) in [(json!({"dryRun": ["All"]}), true), (Value::Null, false)] {
+        world.delete("services", "a", options).await.unwrap();
+        assert_eq!(world.get("endpoints", "a").await.is_ok(), is_kept);
+    }
+}
+
+#[tokio::test]
+async fn system_priority_classes_cannot_be_deleted() {
+    let world = world().await;
+    let classes = api::GroupVersionResource::new("scheduling.k8s.io", "v1", "priorityclasses");
+    let target = Target::new(classes, "", "system-node-critical");
+    world.create_at(&target, json!({"value": 2_000_001_000})).await.unwrap();
+    let refused = world.registry.delete(&world.caller, &target, Value::Null, &WriteOptions::default()).await;
+    assert_eq!(refused.err().map(|status| status.code), Some(403));
+}

@@ -426,6 +426,7 @@ async fn repair_replaces_only_the_addresses_of_services() {
     for (name, parent) in [("10.96.0.77", "a"), ("10.96.0.78", "g")] {
         let address = world.get("ipaddresses", name).await.unwrap();
         assert_eq!(address["spec"]["parentRef"]["name"], parent);
+        assert!(address["metadata"]["generation"].is_null());
     }
     assert_eq!(names(&world.list("events", Default::default()).await.unwrap()), ["a.clusteripnotallocated"]);
 }

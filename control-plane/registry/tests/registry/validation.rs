@@ -133,3 +133,15 @@ async fn a_namespace_subresource_cannot_forge_the_name_label_or_add_an_invalid_f
     let refused = world.update_at(&at("namespaces", "d").subresource("finalize"), invalid).await.unwrap_err();
     assert_eq!(refused.code, 422);
 }
+
+#[tokio::test]
+async fn some_kinds_are_created_by_an_update() {
+    let world = world().await;
+    for (plural, object) in [
+        ("services", json!({"spec": {"ports": [{"port": 80}]}})),
+        ("limitranges", json!({})),
+        ("runtimeclasses", json!({"handler": "a"})),
+    ] {
+        world.update_at(&at(plural, "a"), object).await.unwrap();
+    }
+}
