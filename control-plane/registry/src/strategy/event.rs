@@ -53,7 +53,7 @@ impl Strategy for Event {
         // Events with an `eventTime` use the newer format and get additional validation.
         let is_timed = !object["eventTime"].is_null();
         let fits = if about.is_empty() {
-            matches!(own, "default" | "" | "kube-system")
+            matches!(own, "default" | "") || is_timed && own == "kube-system"
         } else {
             own == about || is_timed
         };

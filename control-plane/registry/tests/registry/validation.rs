@@ -145,3 +145,15 @@ async fn some_kinds_are_created_by_an_update() {
         world.update_at(&at(plural, "a"), object).await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn only_an_event_with_a_time_may_be_about_a_cluster_scoped_object_in_kube_system() {
+    let world = world().await;
+    world.create("namespaces", json!({"metadata": {"name": "kube-system"}})).await.unwrap();
+    let target = Target::new(GroupVersionResource::new("", "v1", "events"), "kube-system", "a");
+    let mut event = json!({"involvedObject": {"kind": "Node", "name": "n"}, "reason": "A", "action": "A",
+        "reportingComponent": "a", "reportingInstance": "a"});
+    assert_eq!(world.create_at(&target, event.clone()).await.unwrap_err().code, 422);
+    event["eventTime"] = json!("2026-01-01T00:00:00.000000Z");
+    world.create_at(&target, event).await.unwrap();
+}
