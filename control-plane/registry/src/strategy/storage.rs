@@ -82,10 +82,12 @@ impl Strategy for PersistentVolume {
 
     fn prepare_status(&self, context: Context<'_>, old: &Value, new: &mut Value) {
         const TIME: &str = "lastPhaseTransitionTime";
-        if old.pointer("/status/phase") != new.pointer("/status/phase") {
-            set(new, &["status", TIME], context.now);
-        } else if new.pointer(&format!("/status/{TIME}")).is_none() {
+        if new["status"][TIME].is_null() {
             copy(old, new, &["status", TIME]);
+        }
+        let is_same = |field: &str| old["status"][field] == new["status"][field];
+        if is_same(TIME) && !is_same("phase") {
+            set(new, &["status", TIME], context.now);
         }
     }
 
