@@ -114,24 +114,26 @@ impl Strategy for Secret {
     }
 
     fn warnings(&self, _: Option<&Value>, new: &Value) -> Vec<String> {
-        if new["type"] != "kubernetes.io/tls" {
-            return Vec::new();
-        }
-        let is_pem = |key: &str| {
-            decoded(new, key).is_some_and(|bytes| String::from_utf8_lossy(&bytes).contains("-----BEGIN "))
-        };
-        let wrong =
-            [("tls.crt", "certificate"), ("tls.key", "key")].into_iter().find(|(key, _)| !is_pem(key));
-        wrong
-            .map(|(_, what)| format!("tls: failed to find any PEM data in {what} input"))
-            .into_iter()
-            .collect()
+        let fault = (new["type"] == "kubernetes.io/tls").then(|| check_key_pair(new).err()).flatten();
+        Vec::from_iter(fault.map(|why| format!("tls: {why}")))
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         immutable("type", "/type", old, new, causes);
         validate_immutable(old, new, &["data"], causes);
     }
+}
+
+/// Checks that a TLS Secret has a certificate and the matching private key.
+fn check_key_pair(secret: &Value) -> Result<(), &'static str> {
+    let [chain, key] = ["tls.crt", "tls.key"].map(|key| decoded(secret, key).unwrap_or_default());
+    let der =
+        api::pem::certificates(&chain).next().ok_or("failed to find any PEM data in certificate input")?;
+    let (_, leaf) = x509_parser::parse_x509_certificate(&der).map_err(|_| "malformed certificate")?;
+    let key =
+        key_pair::from_pem(&String::from_utf8_lossy(&key)).map_err(|_| "failed to parse private key")?;
+    let is_match = key.public_key_raw() == &*leaf.public_key().subject_public_key.data;
+    if is_match { Ok(()) } else { Err("private key does not match public key") }
 }
 
 fn decoded(secret: &Value, key: &str) -> Option<Vec<u8>> {

@@ -38,6 +38,10 @@ pub(super) fn address_error(address: &str) -> Option<&'static str> {
 }
 
 impl Strategy for Endpoints {
+    fn warnings(&self, _: Option<&Value>, new: &Value) -> Vec<String> {
+        super::warnings::of_addresses(new, &["subsets.*.addresses.*.ip", "subsets.*.notReadyAddresses.*.ip"])
+    }
+
     fn defaults(&self, object: &mut Value) {
         for subset in items_mut(object, "/subsets") {
             for port in items_mut(subset, "/ports") {

@@ -49,7 +49,7 @@ mod storage;
 mod storage_driver;
 mod storage_migration;
 mod sysctl;
-mod warnings;
+pub(crate) mod warnings;
 pub(crate) mod webhook;
 mod workload;
 
@@ -290,6 +290,23 @@ impl Deref for StrategyRef {
     }
 }
 
+/// A kind that selects nodes by their labels, and has some immutable fields.
+struct SelectsNodes {
+    immutable: Immutable,
+    /// Where the node labels are, as for [`warnings::of_node_labels`].
+    labels: &'static [&'static str],
+}
+
+impl Strategy for SelectsNodes {
+    fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+        self.immutable.validate_update(old, new, causes);
+    }
+
+    fn warnings(&self, _: Option<&Value>, new: &Value) -> Vec<String> {
+        warnings::of_node_labels(new, self.labels)
+    }
+}
+
 /// A strategy with default behavior and some immutable fields.
 struct Immutable(&'static [&'static str]);
 
@@ -325,9 +342,14 @@ pub fn of(group: &str, plural: &str) -> &'static dyn Strategy {
         ("apps", "statefulsets") => &Workload { kind: Kind::StatefulSet },
         ("apps", "daemonsets") => &Workload { kind: Kind::DaemonSet },
         ("apps", "controllerrevisions") => &Immutable(&["data"]),
-        ("node.k8s.io", "runtimeclasses") => &Immutable(&["handler"]),
+        ("node.k8s.io", "runtimeclasses") => {
+            &SelectsNodes { immutable: Immutable(&["handler"]), labels: &["scheduling.nodeSelector"] }
+        }
         ("networking.k8s.io", "ingressclasses") => &Immutable(&["spec.controller"]),
-        ("storage.k8s.io", "csistoragecapacities") => &Immutable(&["nodeTopology", "storageClassName"]),
+        ("storage.k8s.io", "csistoragecapacities") => &SelectsNodes {
+            immutable: Immutable(&["nodeTopology", "storageClassName"]),
+            labels: &["nodeTopology.matchExpressions.*.key", "nodeTopology.matchLabels"],
+        },
         ("autoscaling", "horizontalpodautoscalers") => &autoscaler::Autoscaler,
         ("batch", "jobs") => &Workload { kind: Kind::Job },
         ("batch", "cronjobs") => &cronjob::CronJob,

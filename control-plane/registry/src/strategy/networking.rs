@@ -152,6 +152,16 @@ fn backend(path: &str, backend: &Value, causes: &mut Vec<Cause>) {
 const SIDES: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
 
 impl Strategy for NetworkPolicy {
+    fn warnings(&self, _: Option<&Value>, new: &Value) -> Vec<String> {
+        const BLOCKS: [&str; 4] = [
+            "spec.ingress.*.from.*.ipBlock.cidr",
+            "spec.ingress.*.from.*.ipBlock.except.*",
+            "spec.egress.*.to.*.ipBlock.cidr",
+            "spec.egress.*.to.*.ipBlock.except.*",
+        ];
+        super::warnings::of_addresses(new, &BLOCKS)
+    }
+
     fn defaults(&self, object: &mut Value) {
         if items(object.pointer("/spec/policyTypes")).next().is_none()
             && object.get("spec").is_some_and(Value::is_object)

@@ -319,6 +319,10 @@ fn mirror_sources(object: &mut Value) {
 }
 
 impl Strategy for StorageClass {
+    fn warnings(&self, _: Option<&Value>, new: &Value) -> Vec<String> {
+        warnings::of_node_labels(new, &["allowedTopologies.*.matchLabelExpressions.*.key"])
+    }
+
     fn defaults(&self, object: &mut Value) {
         set_default(object, &["reclaimPolicy"], "Delete");
         set_default(object, &["volumeBindingMode"], "Immediate");

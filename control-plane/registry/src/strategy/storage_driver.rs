@@ -17,6 +17,15 @@ const NODE_ID_MAX: usize = 256;
 pub(super) struct CsiDriver;
 
 impl Strategy for CsiDriver {
+    fn warnings(&self, old: Option<&Value>, new: &Value) -> Vec<String> {
+        const WARNING: &str = "spec.serviceAccountTokenInSecrets is unset; if the driver supports it, set it to true to keep tokens out of logged volume attributes";
+        let requests = new.pointer("/spec/tokenRequests");
+        let is_new = old.is_none_or(|old| old.pointer("/spec/tokenRequests") != requests);
+        let is_exposed =
+            items(requests).next().is_some() && new["spec"]["serviceAccountTokenInSecrets"].is_null();
+        Vec::from_iter((is_new && is_exposed).then(|| WARNING.to_owned()))
+    }
+
     fn defaults(&self, object: &mut Value) {
         let defaults = [
             ("attachRequired", json!(true)),

@@ -151,6 +151,49 @@ pub(super) fn of_volume(volume: &Value) -> Vec<String> {
     messages
 }
 
+/// Warns about IPv6 addresses and CIDRs that are not in canonical form, which other software may compare as
+/// text. Each path is dotted, and `*` stands for all items of a list.
+pub(crate) fn of_addresses(object: &Value, paths: &[&str]) -> Vec<String> {
+    let warning = |(path, value): (String, &Value)| {
+        let written = value.as_str()?.trim();
+        let address = written.split('/').next()?;
+        let canonical = address.parse::<std::net::Ipv6Addr>().ok()?.to_string();
+        let better = written.replacen(address, &canonical, 1);
+        (better != written)
+            .then(|| format!("{path}: {written:?} should be in RFC 5952 canonical format ({better:?})"))
+    };
+    paths.iter().flat_map(|path| values_at(object, path)).filter_map(warning).collect()
+}
+
+/// Warns about deprecated node labels. Each path, written as for [`of_addresses`], leads to a label key or to
+/// a map of labels.
+pub(super) fn of_node_labels(object: &Value, paths: &[&str]) -> Vec<String> {
+    let mut messages = Vec::new();
+    for (path, value) in paths.iter().flat_map(|path| values_at(object, path)) {
+        for key in entries(Some(value)).map(|(key, _)| key.as_str()).chain(value.as_str()) {
+            messages.extend(old_label(key).map(|why| format!("{path}: {key} is {why}")));
+        }
+    }
+    messages
+}
+
+/// Returns the values at a dotted path, each with its field path.
+fn values_at<'a>(object: &'a Value, path: &str) -> Vec<(String, &'a Value)> {
+    let mut found = vec![(String::new(), object)];
+    for step in path.split('.') {
+        for (at, value) in std::mem::take(&mut found) {
+            if step == "*" {
+                found.extend(
+                    items(Some(value)).enumerate().map(|(index, item)| (format!("{at}[{index}]"), item)),
+                );
+            } else if let Some(field) = value.get(step) {
+                found.push((if at.is_empty() { step.to_owned() } else { format!("{at}.{step}") }, field));
+            }
+        }
+    }
+    found
+}
+
 /// Warns about overlapping file paths in a volume. Reports at most one overlap per file.
 fn overlaps(volume: &Value, messages: &mut Vec<String>) {
     let name = text(volume, "/name");

@@ -158,6 +158,9 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         mutated.unparsed = apart.unwrap_or_default();
         if matches!(facet, Facet::Main | Facet::Scale) {
             warnings.extend(row.strategy.warnings(Some(&old), mutated.object()));
+        } else if !row.is_custom() && mutated.object()["status"]["loadBalancer"].is_object() {
+            let addresses = ["status.loadBalancer.ingress.*.ip"];
+            warnings.extend(crate::strategy::warnings::of_addresses(mutated.object(), &addresses));
         }
         let outcome = if is_finished {
             // The last finalizer was removed, so delete the object and return its final state.

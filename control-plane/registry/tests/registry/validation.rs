@@ -157,3 +157,18 @@ async fn only_an_event_with_a_time_may_be_about_a_cluster_scoped_object_in_kube_
     event["eventTime"] = json!("2026-01-01T00:00:00.000000Z");
     world.create_at(&target, event).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_tls_secret_gets_a_warning_unless_its_key_matches() {
+    let world = world().await;
+    let own = key_pair::self_signed("a").unwrap();
+    for (key, expected) in [
+        (own.signing_key.serialize_pem(), "accepts"),
+        (key_pair::generate().unwrap().serialize_pem(), "warns does not match"),
+        (String::from("text"), "warns failed to parse private key"),
+    ] {
+        let secret = json!({"metadata": {"generateName": "a"}, "type": "kubernetes.io/tls",
+            "stringData": {"tls.crt": own.cert.pem(), "tls.key": key}});
+        assert!(is_expected(&world.create_with("secrets", secret, &World::strict()).await, expected));
+    }
+}

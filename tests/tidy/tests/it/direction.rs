@@ -23,7 +23,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("store-client", &["proto"]),
     ("store-ctl", &["proto", "store", "store-client"]),
     ("expressions", &["api"]),
-    ("registry", &["api", "expressions", "store-client"]),
+    ("registry", &["key-pair", "api", "expressions", "store-client"]),
     ("apiserver", &["api", "expressions", "registry", "proto"]),
     ("client", &["api", "proto"]),
     ("scheduler", &["api", "client", "expressions"]),

@@ -34,6 +34,14 @@ const FIELDS: &[Selectable] = &[
 pub(in crate::strategy) struct ResourceSlice;
 
 impl Strategy for ResourceSlice {
+    fn warnings(&self, _: Option<&Value>, new: &Value) -> Vec<String> {
+        let driver = text(new, "/spec/driver");
+        let warning = || {
+            format!("spec.driver: driver names should be lowercase; {driver:?} contains uppercase characters")
+        };
+        Vec::from_iter((driver != driver.to_lowercase()).then(warning))
+    }
+
     fn selectable(&self) -> &'static [Selectable] {
         FIELDS
     }

@@ -31,5 +31,8 @@ pub(super) fn of(service: &Value) -> Vec<String> {
             r#"spec.trafficDistribution: "PreferClose" is deprecated; use "PreferSameZone""#,
         ),
     ];
-    table.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning.to_owned()).collect()
+    let addresses =
+        ["spec.clusterIPs.*", "spec.externalIPs.*", "spec.loadBalancerIP", "spec.loadBalancerSourceRanges.*"];
+    let found = table.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning.to_owned());
+    found.chain(crate::strategy::warnings::of_addresses(service, &addresses)).collect()
 }
