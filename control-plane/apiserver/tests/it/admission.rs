@@ -87,11 +87,14 @@ async fn a_node_local_driver_reports_only_devices_allocated_to_exactly_its_node(
     wait_for("the driver's role", async || driver.get(CLAIMS).await.code == 200).await;
     let term = |operator: &str, node: &str| json!({"matchFields": [{"key": "metadata.name", "operator": operator, "values": [node]}]});
     let selector = |terms: &[Value]| json!({"nodeSelectorTerms": terms});
+    let mut labeled = term("In", "n1");
+    labeled["matchExpressions"] = json!([{"key": "a", "operator": "Exists"}]);
     for (name, selector, code) in [
         ("own", selector(&[term("In", "n1")]), 200),
         ("other", selector(&[term("In", "n2")]), 422),
         ("negated", selector(&[term("NotIn", "n1")]), 422),
         ("either", selector(&[term("In", "n1"), term("In", "n2")]), 422),
+        ("labeled", selector(&[labeled]), 422),
         ("anywhere", Value::Null, 422),
     ] {
         let claim = json!({"apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim", "metadata": {"name": name},

@@ -83,7 +83,9 @@ fn status_permission_errors(request: &Request<'_>, old: &Value, new: &Value) -> 
     if new["status"]["allocation"].is_null() {
         return causes;
     }
-    let node = request.user().extra.get(NODE_OF_TOKEN).and_then(|nodes| nodes.first());
+    let is_account = api::identity::service_account_of(&request.user().user).is_some();
+    let nodes = request.user().extra.get(NODE_OF_TOKEN).filter(|nodes| is_account && nodes.len() == 1);
+    let node = nodes.and_then(|nodes| nodes.first());
     let is_there = node.is_some_and(|node| Some(node.as_str()) == allocated_node(new));
     for driver in changed_drivers(old, new) {
         let may = |prefix| may("driver", prefix, request.namespace(), driver);
@@ -107,8 +109,13 @@ fn allocated_node(claim: &Value) -> Option<&str> {
     let [term] = claim.at("/status/allocation/nodeSelector/nodeSelectorTerms")?.as_array()?.as_slice() else {
         return None;
     };
-    let field = items(term.get("matchFields"))
-        .find(|one| one["key"] == "metadata.name" && one["operator"] == "In")?;
+    let [field] = term["matchFields"].as_array()?.as_slice() else { return None };
+    if field["key"] != "metadata.name"
+        || field["operator"] != "In"
+        || !same(term.get("matchExpressions"), None)
+    {
+        return None;
+    }
     let [name] = field["values"].as_array()?.as_slice() else { return None };
     name.as_str()
 }
