@@ -59,23 +59,23 @@ fn repairs(wanted: Vec<Value>, stored: &[Value]) -> Vec<Value> {
         let Some(stored) = stored.iter().find(|stored| meta::name(stored) == meta::name(&wanted)) else {
             return Some(wanted);
         };
-        // If the auto-update annotation is absent, the server manages the object only until it is first
-        // modified.
-        let is_ours = match stored["metadata"]["annotations"][AUTO_UPDATE]
-            .as_str()
-            .and_then(|configured| configured.parse().ok())
-        {
-            Some(configured) => configured,
-            None => stored["metadata"]["generation"] == 1,
+        let configured = match meta::annotation(stored, AUTO_UPDATE) {
+            Some("1" | "t" | "T" | "true" | "True" | "TRUE") => Some(true),
+            Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Some(false),
+            _ => None,
         };
-        // Never reset the `exempt` priority level, because administrators may change its concurrency shares.
-        let differs = stored["spec"] != wanted["spec"] && wanted["spec"]["type"] != "Exempt";
-        (is_ours && differs).then(|| {
-            let mut repaired = stored.clone();
+        // Without a valid annotation, the server manages a suggested object only if it was never modified.
+        let is_ours = matches!(meta::name(stored), defaults::EXEMPT | defaults::CATCH_ALL)
+            || configured.unwrap_or(meta::generation(stored) == 1);
+        let mut repaired = stored.clone();
+        // Administrators may change the concurrency shares of the `exempt` priority level.
+        if is_ours && !stored["spec"]["exempt"].is_object() {
             repaired["spec"] = wanted["spec"].clone();
-            repaired["metadata"]["annotations"][AUTO_UPDATE] = "true".into();
-            repaired
-        })
+        }
+        if configured != Some(is_ours) {
+            repaired["metadata"]["annotations"][AUTO_UPDATE] = is_ours.to_string().into();
+        }
+        (repaired != *stored).then_some(repaired)
     };
     wanted.into_iter().filter_map(repair).collect()
 }
@@ -110,21 +110,25 @@ mod tests {
     fn a_modified_default_is_reset_unless_its_annotation_forbids_it() {
         let wanted = || vec![json!({"metadata": {"name": "a"}, "spec": {"x": 1}})];
         assert_eq!(repairs(wanted(), &[]), wanted());
-        for (annotation, generation, x, is_repaired) in [
-            ("true", 2, 2, true),
-            ("true", 2, 1, false),
-            ("false", 1, 2, false),
-            ("", 1, 2, true),
-            ("", 2, 2, false),
+        for (name, annotation, generation, x, expected) in [
+            ("a", "true", 2, 2, Some(("true", 1))),
+            ("a", "True", 2, 2, Some(("True", 1))),
+            ("a", "true", 2, 1, None),
+            ("a", "false", 1, 2, None),
+            ("a", "False", 1, 2, None),
+            ("a", "", 1, 2, Some(("true", 1))),
+            ("a", "", 1, 1, Some(("true", 1))),
+            ("a", "", 2, 2, Some(("false", 2))),
+            ("catch-all", "false", 2, 1, Some(("true", 1))),
         ] {
             let metadata =
-                json!({"name": "a", "generation": generation, "annotations": {AUTO_UPDATE: annotation}});
-            let repaired = repairs(wanted(), &[json!({"metadata": metadata, "spec": {"x": x}})]);
-            assert_eq!(
-                repaired.first().map(|one| &one["spec"]["x"]),
-                is_repaired.then_some(&json!(1)),
-                "{metadata}"
-            );
+                json!({"name": name, "generation": generation, "annotations": {AUTO_UPDATE: annotation}});
+            let default = json!({"metadata": {"name": name}, "spec": {"x": 1}});
+            let repaired = repairs(vec![default], &[json!({"metadata": metadata, "spec": {"x": x}})]);
+            let found = repaired
+                .first()
+                .map(|one| (meta::annotation(one, AUTO_UPDATE).unwrap(), one["spec"]["x"].as_i64().unwrap()));
+            assert_eq!(found, expected, "{metadata}");
         }
     }
 }
