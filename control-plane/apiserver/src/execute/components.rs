@@ -5,15 +5,33 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::{GroupVersionResource, objects::Target};
+use api::{
+    GroupVersionResource, Status,
+    objects::Target,
+    selector::{FieldSelector, LabelSelector},
+};
 use jiff::{SignedDuration, Timestamp};
-use registry::{Encoded, Registry};
+use registry::{Encoded, ListOptions, Registry};
 use serde_json::{Value, json};
 
 /// Upstream's component names, each with its leader election Lease.
 const LEADER_LEASES: [(&str, &str); 2] =
     [("controller-manager", "kube-controller-manager"), ("scheduler", "kube-scheduler")];
 const STORE: &str = "etcd-0";
+
+/// Lists the statuses that match the selectors.
+pub(super) async fn select(registry: &Registry, options: &ListOptions) -> Result<Vec<Arc<Encoded>>, Status> {
+    let labels =
+        LabelSelector::parse(&options.label_selector).map_err(|why| Status::bad_request(why.to_string()))?;
+    let fields =
+        FieldSelector::parse(&options.field_selector).map_err(|why| Status::bad_request(why.to_string()))?;
+    let mut all = list(registry).await;
+    all.retain(|one| {
+        labels.matches(&one.labels)
+            && fields.matches_with(|field| if field == "metadata.name" { one.name.as_str() } else { "" })
+    });
+    Ok(all)
+}
 
 /// Lists the statuses of all components.
 pub(super) async fn list(registry: &Registry) -> Vec<Arc<Encoded>> {

@@ -122,7 +122,7 @@ impl Authorized<'_> {
                     Box::pin(resource_metrics::list_metrics(&executor.resource_metrics, what)).await?;
                 (unstored(items), Vec::new(), None)
             }
-            (None, _) => (unstored(Box::pin(components::list(registry)).await), Vec::new(), None),
+            (None, _) => (unstored(Box::pin(components::select(registry, options)).await?), Vec::new(), None),
         };
         let memory =
             executor.inflight.hold_list(request.requester, inflight::unshared_bytes(&listed.items))?;

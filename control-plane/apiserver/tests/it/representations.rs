@@ -177,6 +177,8 @@ async fn virtual_resources_have_no_table() {
         &json!(["scheduler", "Unhealthy", "leases.coordination.k8s.io \"kube-scheduler\" not found", ""])
     );
     assert_eq!(cells[2], &json!(["etcd-0", "Healthy", "ok", ""]));
+    let selected = client.get("/api/v1/componentstatuses?fieldSelector=metadata.name%3Detcd-0").await.json();
+    assert_eq!(selected["rows"].as_array().unwrap().len(), 1);
 }
 
 #[tokio::test]
