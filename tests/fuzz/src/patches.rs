@@ -29,7 +29,8 @@ const PATCHES: &[&str] = &[
 pub fn json(input: &[u8]) {
     let (mut object, patch) = (deployment(), document(input, JSON_PATCHES));
     let Ok(result) = api::patch::json(&object, &patch) else { return };
-    let operations: json_patch::Patch = serde_json::from_value(patch).expect("it was accepted as a patch");
+    // Kubernetes accepts some patches that the RFC does not.
+    let Ok(operations) = serde_json::from_value::<json_patch::Patch>(patch) else { return };
     // Use the variant without rollback, because the rollback can panic when a patch has several operations.
     if json_patch::patch_unsafe(&mut object, &operations).is_ok() {
         assert_eq!(result, object);
@@ -41,7 +42,7 @@ pub fn json_seeds() -> Vec<Vec<u8>> {
     crate::texts(JSON_PATCHES)
 }
 
-/// A merge patch result matches the definition in RFC 7396.
+/// A merge patch result matches the definition in RFC 7396, except that objects in lists also lose their nulls.
 pub fn merge(input: &[u8]) {
     let patch = document(input, PATCHES);
     let expected = patch.is_object().then(|| merged(&deployment(), &patch));
@@ -49,6 +50,9 @@ pub fn merge(input: &[u8]) {
 }
 
 fn merged(target: &Value, patch: &Value) -> Value {
+    if let Value::Array(items) = patch {
+        return items.iter().map(|item| merged(&Value::Null, item)).collect();
+    }
     let Value::Object(changes) = patch else { return patch.clone() };
     let mut fields = target.as_object().cloned().unwrap_or_default();
     for (name, change) in changes {

@@ -5,10 +5,12 @@
 
 use serde_json::Value;
 
-use crate::schema::{DOCUMENT_OBJECTS_MAX, count_objects};
 use crate::status::{Reason, Status};
 
+mod operation;
 pub mod strategic;
+
+use self::operation::{Copied, Operation};
 
 /// Maximum number of operations in a JSON patch, as in k8s.io/apiserver.
 const JSON_OPERATIONS_MAX: usize = 10_000;
@@ -22,56 +24,26 @@ pub fn json(object: &Value, patch: &Value) -> Result<Value, Status> {
         return Err(Status::failure(Reason::RequestEntityTooLarge, message));
     }
     // `Tree` applies the parser's checks, which a patch that an admission policy computed has not passed.
-    let operations: json_patch::Patch = crate::json::trusted::from_value(patch.clone())
-        .and_then(|crate::schema::Tree(patch)| crate::json::trusted::from_value(patch))
-        .map_err(|why| Status::bad_request(format!("error decoding patch: {why}")))?;
-    nesting_is_bounded(&operations)?;
-    let mut result = object.clone();
-    let (mut copied_bytes, mut copied_objects) = (0, 0);
-    for (index, operation) in operations.0.into_iter().enumerate() {
-        if let json_patch::PatchOperation::Copy(copy) = &operation
-            && let Some(source) = result.pointer(copy.from.as_str())
-        {
-            copied_bytes += source.to_string().len();
-            // The limit on bytes is not enough: a small object takes a hundred times its JSON size in memory.
-            copied_objects += count_objects(source);
-            if copied_bytes > COPIED_BYTES_MAX || copied_objects > DOCUMENT_OBJECTS_MAX {
-                let message = format!(
-                    "the patch copies more than {COPIED_BYTES_MAX} bytes or {DOCUMENT_OBJECTS_MAX} objects"
-                );
-                return Err(Status::failure(Reason::RequestEntityTooLarge, message));
-            }
+    let undecodable =
+        |why: &dyn std::fmt::Display| Status::bad_request(format!("error decoding patch: {why}"));
+    let crate::schema::Tree(patch) =
+        crate::json::trusted::from_value(patch.clone()).map_err(|why| undecodable(&why))?;
+    let operations: Vec<Operation> = match patch {
+        Value::Null => Vec::new(),
+        Value::Array(items) if items.iter().all(Value::is_object) => {
+            items.into_iter().map(Operation::new).collect()
         }
-        apply_one(&mut result, operation).map_err(|mut why| {
-            why.operation = index;
-            Status::failure(
-                Reason::Invalid,
-                format!("the server rejected our request due to an error in our request: {why}"),
-            )
-        })?;
+        _ => return Err(undecodable(&"the patch must be a list of operations")),
+    };
+    nesting_is_bounded(&operations)?;
+    let (mut result, mut copied) = (object.clone(), Copied::default());
+    for operation in operations {
+        operation.apply(&mut result, &mut copied)?;
     }
     if !is_shallow(&result, NESTING_MAX) {
         return Err(too_deep());
     }
     Ok(result)
-}
-
-/// Applies one operation. Unlike the RFC, Kubernetes treats a missing field as null in `replace` and `test`.
-/// The CSI snapshotter sidecar relies on this.
-fn apply_one(
-    object: &mut Value,
-    operation: json_patch::PatchOperation,
-) -> Result<(), json_patch::PatchError> {
-    use json_patch::{AddOperation, PatchOperation as Op};
-    let path = operation.path();
-    let parent = path.parent().and_then(|parent| object.pointer(parent.as_str()));
-    let is_absent = parent.is_some_and(Value::is_object) && object.pointer(path.as_str()).is_none();
-    let operation = match operation {
-        Op::Replace(op) if is_absent => Op::Add(AddOperation { path: op.path, value: op.value }),
-        Op::Test(op) if is_absent && op.value.is_null() => return Ok(()),
-        other => other,
-    };
-    json_patch::patch(object, &[operation])
 }
 
 /// Maximum nesting depth of a patched object. It is below the parser's limit, so that the result can be read
@@ -82,15 +54,10 @@ const NESTING_MAX: usize = 100;
 /// previous result more deeply and eventually overflow the stack.
 const MOVED_DEPTH_MAX: usize = 1000;
 
-fn nesting_is_bounded(patch: &json_patch::Patch) -> Result<(), Status> {
-    use json_patch::PatchOperation as Op;
-    let depth = patch.iter().map(|op| match op {
-        Op::Move(op) => op.path.tokens().count(),
-        Op::Copy(op) => op.path.tokens().count(),
-        Op::Add(_) | Op::Remove(_) | Op::Replace(_) | Op::Test(_) => 0,
-    });
-    let reaches_far = patch.iter().any(|op| op.path().tokens().count() > NESTING_MAX);
-    if reaches_far || depth.sum::<usize>() > MOVED_DEPTH_MAX { Err(too_deep()) } else { Ok(()) }
+fn nesting_is_bounded(patch: &[Operation]) -> Result<(), Status> {
+    let moved: usize = patch.iter().filter(|operation| operation.has_source()).map(Operation::depth).sum();
+    let reaches_far = patch.iter().any(|operation| operation.depth() > NESTING_MAX);
+    if reaches_far || moved > MOVED_DEPTH_MAX { Err(too_deep()) } else { Ok(()) }
 }
 
 fn is_shallow(value: &Value, left: usize) -> bool {
@@ -105,23 +72,44 @@ fn too_deep() -> Status {
     Status::bad_request("the patch nests the object too deeply")
 }
 
-/// Maximum bytes that `copy` operations may add. Repeated copies grow exponentially and could exhaust memory
-/// (CVE-2019-1002100).
-const COPIED_BYTES_MAX: usize = 3 * 1024 * 1024;
-
 /// Applies an RFC 7396 patch to `object` and returns the result.
 pub fn merge(object: &Value, patch: &Value) -> Result<Value, Status> {
     if !patch.is_object() {
         return Err(Status::bad_request("a merge patch must be a JSON object"));
     }
     let mut result = object.clone();
-    json_patch::merge(&mut result, patch);
+    merge_into(&mut result, patch);
     Ok(result)
+}
+
+/// Unlike the RFC, Kubernetes also removes null fields from the objects in a list.
+fn merge_into(target: &mut Value, patch: &Value) {
+    match patch {
+        Value::Object(changes) => {
+            let mut fields =
+                if let Value::Object(fields) = target.take() { fields } else { serde_json::Map::new() };
+            for (name, change) in changes {
+                if change.is_null() {
+                    fields.remove(name);
+                } else {
+                    merge_into(fields.entry(name).or_insert(Value::Null), change);
+                }
+            }
+            *target = Value::Object(fields);
+        }
+        Value::Array(items) => {
+            let mut copies = vec![Value::Null; items.len()];
+            copies.iter_mut().zip(items).for_each(|(copy, item)| merge_into(copy, item));
+            *target = Value::Array(copies);
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => target.clone_from(patch),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::schema::DOCUMENT_OBJECTS_MAX;
     use serde_json::json;
 
     #[test]
@@ -138,6 +126,26 @@ mod tests {
         for (op, path) in [("replace", "/none/c"), ("replace", "/list/0"), ("remove", "/c"), ("test", "/c")] {
             let patch = json!([{"op": op, "path": path, "value": 2}]);
             assert_eq!(json(&json!({"list": []}), &patch).unwrap_err().code, 422, "{op} {path}");
+        }
+    }
+
+    #[test]
+    fn json_patches_have_the_extensions_of_kubernetes() {
+        for (operation, expected) in [
+            (json!({"op": "remove", "path": "/a/-1"}), Ok(json!({"a": [1]}))),
+            (json!({"op": "add", "path": "/a/-1", "value": 3}), Ok(json!({"a": [1, 2, 3]}))),
+            (json!({"op": "replace", "path": "/a/-2", "value": 3}), Ok(json!({"a": [3, 2]}))),
+            (json!({"op": "move", "from": "/a/01", "path": "/b~c~01"}), Ok(json!({"a": [1], "b~c~1": 2}))),
+            (json!({"op": "replace", "path": "ignored/a"}), Ok(json!({"a": null}))),
+            (json!({"op": "copy", "from": "/b", "path": "/a"}), Ok(json!({"a": null}))),
+            (json!({"op": "replace", "path": "", "value": {}}), Ok(json!({}))),
+            (json!({"op": "add", "path": "", "value": {}}), Err(422)),
+            (json!({"op": "remove", "path": "/a/-3"}), Err(422)),
+            (json!({"op": "remove"}), Err(422)),
+            (json!({"op": "delete", "path": "/a"}), Err(422)),
+        ] {
+            let patched = json(&json!({"a": [1, 2]}), &json!([operation]));
+            assert_eq!(patched.map_err(|status| status.code), expected, "{operation}");
         }
     }
 
@@ -183,6 +191,8 @@ mod tests {
     fn merge_patches_remove_nulls_and_replace_lists() {
         let patched = merge(&json!({"a": {"b": 1, "c": [1]}}), &json!({"a": {"b": null, "c": [2]}})).unwrap();
         assert_eq!(patched, json!({"a": {"c": [2]}}));
+        let patched = merge(&json!({}), &json!({"a": [{"b": null}, null]})).unwrap();
+        assert_eq!(patched, json!({"a": [{}, null]}));
         assert!(merge(&json!({}), &json!([])).is_err());
     }
 

@@ -1,7 +1,7 @@
 //! Strategic merge patch: a merge patch that can merge lists by key.
 //!
 //! Strategies and merge keys come from the schema table (`x-kubernetes-patch-strategy`,
-//! `x-kubernetes-patch-merge-key`). The supported directives are `$patch` (`replace`, `merge`, `delete`),
+//! `x-kubernetes-patch-merge-key`). The supported directives are `$patch` (`replace`, `delete`),
 //! `$retainKeys`, `$setElementOrder/<list>` and `$deleteFromPrimitiveList/<list>`. Behavior follows
 //! k8s.io/apimachinery `pkg/util/strategicpatch`.
 
@@ -98,7 +98,6 @@ impl Merger<'_> {
             Some(Value::String(directive)) => match directive.as_str() {
                 "replace" => return Ok(strip_directives(patch)),
                 "delete" => return Ok(Map::new()),
-                "merge" => {}
                 other => return Err(bad(format!("unknown patch type: {other:?}"))),
             },
             Some(other) => return Err(bad(format!("{DIRECTIVE} must be a string, found {other}"))),
@@ -109,9 +108,11 @@ impl Merger<'_> {
         }
         let (orders, deletions, fields) = split_directives(patch)?;
         let mut before = Vec::new();
-        for (name, _) in &orders {
-            let list = original.get(name).and_then(Value::as_array).into_iter().flatten();
-            before.push(self.positions_by_key(self.rule(ty, name).strategy.merge_key.as_deref(), list)?);
+        for (name, order) in &orders {
+            let key = self.rule(ty, name).strategy.merge_key;
+            let (current, patch) = (items(original.get(name)), items(fields.get(name)));
+            check_order(key.as_deref(), name, patch, order)?;
+            before.push(self.positions_before(key.as_deref(), current, patch)?);
         }
         for (name, value) in fields {
             self.field(ty, &mut original, name, value)?;
@@ -152,16 +153,13 @@ impl Merger<'_> {
             (Some(Value::Object(current)), Value::Object(value)) if !rule.strategy.replace => {
                 Value::Object(self.object(rule.ty, current, value)?)
             }
-            (None, Value::Object(value)) => Value::Object(self.object(rule.ty, Map::new(), value)?),
-            (current, Value::Array(value)) if rule.strategy.merge => {
-                let current = match current {
-                    Some(Value::Array(current)) => current,
-                    _ => Vec::new(),
-                };
+            (Some(Value::Array(current)), Value::Array(value)) if rule.strategy.merge => {
                 Value::Array(self.list(&rule, current, value)?)
             }
-            (_, Value::Object(value)) => Value::Object(strip_directives(value)),
-            (_, value) => value,
+            (Some(Value::Array(_)), value @ Value::Array(_)) => value,
+            (None, value) if is_deletion(&value) => return Ok(()),
+            // A new value is not merged with itself: its lists can repeat a key, such as a port for two protocols.
+            (_, value) => clean(value),
         };
         original.insert(name, merged);
         Ok(())
@@ -169,18 +167,17 @@ impl Merger<'_> {
 
     fn list(&self, rule: &Rule, current: Vec<Value>, patch: Vec<Value>) -> Result<Vec<Value>, Status> {
         let key = rule.strategy.merge_key.as_deref();
-        let server = self.positions_by_key(key, &current)?;
+        let deleted = self.positions_by_key(key, patch.iter().filter(|item| is_deletion(item)))?;
+        let mut server = self.positions_by_key(key, &current)?;
+        server.retain(|id, _| !deleted.contains_key(id));
         let named = self.positions_by_key(key, patch.iter().filter(|item| item.get(DIRECTIVE).is_none()))?;
         let merged = match key {
             Some(key) if current.iter().chain(&patch).all(Value::is_object) => {
                 self.objects(self.item_type(rule.ty), key, current, patch)?
             }
             _ => {
-                let mut present: HashSet<String> =
-                    self.positions_by_key(None, &current)?.into_keys().collect();
-                let mut merged = current;
-                merged.extend(patch.into_iter().filter(|item| present.insert(identity(None, item))));
-                merged
+                let mut present = HashSet::new();
+                current.into_iter().chain(patch).filter(|item| present.insert(identity(None, item))).collect()
             }
         };
         Ok(sort_by_order(key, merged, &named, &server))
@@ -193,41 +190,56 @@ impl Merger<'_> {
         mut merged: Vec<Value>,
         patch: Vec<Value>,
     ) -> Result<Vec<Value>, Status> {
-        if patch.iter().any(|item| item.get(DIRECTIVE).is_some_and(|d| d == "replace")) {
-            let items = patch.into_iter().filter(|item| item.get(DIRECTIVE).is_none());
-            return Ok(items
-                .map(|item| {
-                    if let Value::Object(item) = item { Value::Object(strip_directives(item)) } else { item }
-                })
-                .collect());
-        }
-        let mut positions: HashMap<String, Vec<usize>> = HashMap::new();
-        for (at, item) in merged.iter().enumerate() {
-            positions.entry(identity(Some(key), item)).or_default().push(at);
-        }
-        for item in patch {
-            let Value::Object(item) = item else { continue };
-            let id = item.get(key).map(Value::to_string).ok_or_else(|| {
-                bad(format!(
-                    "map: {} does not contain declared merge key: {key}",
-                    Value::Object(item.clone())
-                ))
-            })?;
-            if item.get(DIRECTIVE).is_some_and(|d| d == "delete") {
-                // Replace a deleted list item with a null placeholder, so that the indexes of the other items
-                // stay valid during the merge.
-                positions.remove(&id).into_iter().flatten().for_each(|at| merged[at] = Value::Null);
-                continue;
+        let missing_key =
+            |item: &Value| bad(format!("map: {item} does not contain declared merge key: {key}"));
+        let (directives, patch): (Vec<_>, Vec<_>) =
+            patch.into_iter().partition(|item| item.get(DIRECTIVE).is_some());
+        let (mut deleted, mut replaces) = (HashSet::new(), false);
+        for item in &directives {
+            match item[DIRECTIVE].as_str() {
+                Some("delete") => {
+                    _ = deleted.insert(item.get(key).ok_or_else(|| missing_key(item))?.to_string())
+                }
+                Some("replace") => replaces = true,
+                _ => return Err(bad(format!("unknown patch type: {}", item[DIRECTIVE]))),
             }
-            let at = positions.entry(id).or_insert_with(|| {
-                merged.push(Value::Object(Map::new()));
-                vec![merged.len() - 1]
-            })[0];
-            let Value::Object(current) = std::mem::take(&mut merged[at]) else { continue };
-            merged[at] = Value::Object(self.object(ty, current, item)?);
         }
-        merged.retain(|item| !item.is_null());
+        if replaces {
+            return Ok(patch.into_iter().map(clean).collect());
+        }
+        // Deletions come first wherever they are listed, so a patch can delete an item and add it again.
+        merged.retain(|item| !deleted.contains(&identity(Some(key), item)));
+        let mut positions = self.positions_by_key(Some(key), &merged)?;
+        for item in patch {
+            let id = item.get(key).ok_or_else(|| missing_key(&item))?.to_string();
+            let at = *positions.entry(id).or_insert(merged.len());
+            match (merged.get_mut(at).map(Value::take), item) {
+                (Some(Value::Object(current)), Value::Object(item)) => {
+                    merged[at] = Value::Object(self.object(ty, current, item)?);
+                }
+                (_, item) => merged.push(clean(item)),
+            }
+        }
         Ok(merged)
+    }
+
+    /// Returns the positions by which `$setElementOrder` places the items that it omits. As in Kubernetes, each
+    /// deletion lets one added item count as if it had been at the end of the list.
+    fn positions_before(
+        &self,
+        key: Option<&str>,
+        current: &[Value],
+        patch: &[Value],
+    ) -> Result<Positions, Status> {
+        let deleted = self.positions_by_key(key, patch.iter().filter(|item| is_deletion(item)))?;
+        let mut present = self.positions_by_key(key, current)?;
+        present.retain(|id, _| !deleted.contains_key(id));
+        let is_present = |item: &Value| present.contains_key(&identity(key, item));
+        let added = patch.iter().filter(|item| item.get(DIRECTIVE).is_none() && !is_present(item));
+        self.positions_by_key(
+            key,
+            current.iter().filter(|item| is_present(item)).chain(added).take(current.len()),
+        )
     }
 
     /// Applies a `$setElementOrder` directive to a merged list. `before` holds the item positions in the
@@ -272,6 +284,25 @@ impl Merger<'_> {
     }
 }
 
+fn items(list: Option<&Value>) -> &[Value] {
+    list.and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
+}
+
+fn is_deletion(item: &Value) -> bool {
+    item[DIRECTIVE] == "delete"
+}
+
+/// Checks that a `$setElementOrder` directive lists the items of the patch in their order.
+fn check_order(key: Option<&str>, name: &str, patch: &[Value], order: &[Value]) -> Result<(), Status> {
+    let mut listed = order.iter().map(|item| identity(key, item));
+    let mut patched =
+        patch.iter().filter(|item| item.get(DIRECTIVE).is_none()).map(|item| identity(key, item));
+    if order.is_empty() || patched.all(|id| listed.any(|next| next == id)) {
+        return Ok(());
+    }
+    Err(bad(format!("the order in the patch list doesn't match {SET_ORDER}{name}")))
+}
+
 /// Returns a list item's merge key, or its canonical JSON if the list has no merge key.
 fn identity(key: Option<&str>, item: &Value) -> String {
     match key {
@@ -300,6 +331,7 @@ fn sort_by_order(
         }
     }
     named.sort_by_key(|(at, ..)| *at);
+    kept.sort_by_key(|(place, _)| *place);
     let mut list = Vec::with_capacity(named.len() + kept.len());
     let mut named = named.into_iter().map(|(_, place, item)| (place, item)).peekable();
     for (at, item) in kept {
@@ -338,7 +370,8 @@ fn split_directives(
 }
 
 fn retain(original: &mut Map<String, Value>, patch: &Map<String, Value>, keys: &Value) -> Result<(), Status> {
-    let keys: HashSet<&str> = keys.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    let keys = keys.as_array().ok_or_else(|| bad(format!("{RETAIN_KEYS} must be a list")))?;
+    let keys: HashSet<&str> = keys.iter().filter_map(Value::as_str).collect();
     let stray = patch
         .iter()
         .find(|(name, value)| !value.is_null() && !name.starts_with('$') && !keys.contains(name.as_str()));
@@ -351,8 +384,11 @@ fn retain(original: &mut Map<String, Value>, patch: &Map<String, Value>, keys: &
 
 /// Strips directives and nulls from a subtree that is copied without merging.
 fn strip_directives(map: Map<String, Value>) -> Map<String, Value> {
+    let is_directive = |name: &str| {
+        [DIRECTIVE, RETAIN_KEYS, SET_ORDER, DELETE_PRIMITIVES].iter().any(|known| name.starts_with(known))
+    };
     map.into_iter()
-        .filter(|(name, value)| !name.starts_with('$') && !value.is_null())
+        .filter(|(name, value)| !is_directive(name) && !value.is_null() && !is_deletion(value))
         .map(|(name, value)| (name, clean(value)))
         .collect()
 }
@@ -360,7 +396,9 @@ fn strip_directives(map: Map<String, Value>) -> Map<String, Value> {
 fn clean(value: Value) -> Value {
     match value {
         Value::Object(map) => Value::Object(strip_directives(map)),
-        Value::Array(items) => Value::Array(items.into_iter().map(clean).collect()),
+        Value::Array(items) => {
+            items.into_iter().filter(|item| item.get(DIRECTIVE).is_none()).map(clean).collect()
+        }
         other => other,
     }
 }
@@ -370,125 +408,4 @@ fn bad(message: String) -> Status {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::resource::GroupVersionKind;
-    use serde_json::json;
-
-    fn check(object: Value, patch: Value, expect: Value) {
-        let table = Table::builtin();
-        let ty = table.kind(&GroupVersionKind::new("apps", "v1", "Deployment")).unwrap();
-        assert_eq!(apply(table, ty, &object, &patch).unwrap(), expect, "{patch}");
-    }
-
-    fn containers(list: Value) -> Value {
-        json!({"spec": {"template": {"spec": {"containers": list}}}})
-    }
-
-    #[test]
-    fn patches_are_shown_in_the_notation_of_go() {
-        let patch = json!({"b": [1, "x", null], "a": {"c": true}});
-        assert_eq!(format_go(&patch), "map[a:map[c:true] b:[1 x <nil>]]");
-    }
-
-    #[test]
-    fn lists_with_a_merge_key_merge_by_it() {
-        check(
-            containers(json!([{"name": "a", "image": "x:1", "tty": true}, {"name": "b", "image": "y"}])),
-            containers(json!([{"name": "a", "image": "x:2"}, {"name": "c", "image": "z"}])),
-            containers(
-                json!([{"name": "a", "image": "x:2", "tty": true}, {"name": "c", "image": "z"}, {"name": "b", "image": "y"}]),
-            ),
-        );
-        check(
-            containers(json!([{"name": "a", "image": "x"}])),
-            containers(json!([{"name": "new", "image": "y"}])),
-            containers(json!([{"name": "new", "image": "y"}, {"name": "a", "image": "x"}])),
-        );
-    }
-
-    #[test]
-    fn items_are_deleted_and_lists_replaced_by_directive() {
-        let two = json!([{"name": "a"}, {"name": "b"}]);
-        check(
-            containers(two.clone()),
-            containers(json!([{"name": "a", "$patch": "delete"}])),
-            containers(json!([{"name": "b"}])),
-        );
-        check(
-            containers(two),
-            containers(json!([{"name": "c"}, {"$patch": "replace"}])),
-            containers(json!([{"name": "c"}])),
-        );
-    }
-
-    #[test]
-    fn element_order_is_set_and_unnamed_items_keep_their_place() {
-        let patch = json!({"spec": {"template": {"spec": {
-            "$setElementOrder/containers": [{"name": "new"}, {"name": "b"}, {"name": "a"}],
-            "containers": [{"name": "new"}]}}}});
-        check(
-            containers(json!([{"name": "a"}, {"name": "b"}, {"name": "injected"}])),
-            patch,
-            containers(json!([{"name": "new"}, {"name": "b"}, {"name": "a"}, {"name": "injected"}])),
-        );
-    }
-
-    #[test]
-    fn primitive_lists_support_union_and_deletion() {
-        let finalizers = |list: Value| json!({"metadata": {"finalizers": list}});
-        check(
-            finalizers(json!(["a", "b"])),
-            finalizers(json!(["b", "c"])),
-            finalizers(json!(["a", "b", "c"])),
-        );
-        check(
-            finalizers(json!(["a", "b"])),
-            json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["a"]}}),
-            finalizers(json!(["b"])),
-        );
-    }
-
-    #[test]
-    fn retain_keys_clears_the_other_member_of_a_union() {
-        check(
-            json!({"spec": {"strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1}}}}),
-            json!({"spec": {"strategy": {"$retainKeys": ["type"], "type": "Recreate"}}}),
-            json!({"spec": {"strategy": {"type": "Recreate"}}}),
-        );
-    }
-
-    #[test]
-    fn nulls_remove_and_atomic_lists_replace() {
-        check(
-            json!({"metadata": {"labels": {"a": "1", "b": "2"}}, "spec": {"replicas": 3}}),
-            json!({"metadata": {"labels": {"a": null, "c": "3"}}, "spec": {"replicas": null}}),
-            json!({"metadata": {"labels": {"b": "2", "c": "3"}}, "spec": {}}),
-        );
-        check(
-            containers(json!([{"name": "a", "command": ["x", "y"]}])),
-            containers(json!([{"name": "a", "command": ["z"]}])),
-            containers(json!([{"name": "a", "command": ["z"]}])),
-        );
-    }
-
-    #[test]
-    fn an_item_without_its_merge_key_is_refused() {
-        let table = Table::builtin();
-        let ty = table.kind(&GroupVersionKind::new("apps", "v1", "Deployment")).unwrap();
-        let status =
-            apply(table, ty, &containers(json!([])), &containers(json!([{"image": "x"}]))).unwrap_err();
-        assert!(status.message.contains("does not contain declared merge key: name"), "{}", status.message);
-    }
-
-    #[test]
-    fn repeated_merges_of_long_lists_are_limited() {
-        let table = Table::builtin();
-        let ty = table.kind(&GroupVersionKind::new("apps", "v1", "Deployment")).unwrap();
-        let env: Vec<Value> = (0..20_000).map(|n| json!({"name": format!("v{n}")})).collect();
-        let object = containers(json!([{"name": "a", "env": env}]));
-        assert_eq!(apply(table, ty, &object, &object).unwrap(), object);
-        let again = containers(Value::Array(vec![json!({"name": "a", "env": []}); 20_000]));
-        assert_eq!(apply(table, ty, &object, &again).unwrap_err().code, 413);
-    }
-}
+mod tests;
