@@ -251,8 +251,7 @@ impl Schemas {
                     Some(Format::Other(format)) => set_text(&mut schema, "format", format),
                     None => {}
                 }
-                // Kubernetes publishes enum values only in OpenAPI v3.
-                if v3 && !enum_values.is_empty() {
+                if !enum_values.is_empty() {
                     schema.insert("enum".into(), json!(enum_values));
                 }
                 return schema;

@@ -196,6 +196,8 @@ async fn a_group_is_in_discovery_and_in_openapi_as_soon_as_it_is_available() {
     let merged = admin.get("/openapi/v2").await.json();
     assert!(merged["definitions"]["io.behind.Thing"].is_object() && merged["paths"][THINGS].is_object());
     assert!(merged["definitions"]["io.k8s.api.core.v1.Pod"].is_object());
+    let protocol = &merged["definitions"]["io.k8s.api.core.v1.ContainerPort"]["properties"]["protocol"];
+    assert_eq!(protocol["enum"], json!(["SCTP", "TCP", "UDP"]));
 }
 
 #[tokio::test]
