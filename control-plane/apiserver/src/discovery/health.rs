@@ -22,7 +22,14 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The names of kube-apiserver's startup checks, which probes may request or exclude. In Kontiki,
 /// these checks pass once the RBAC policy and the CustomResourceDefinitions are loaded.
-const START_CHECKS: [&str; 15] = [
+const START_CHECKS: [&str; 22] = [
+    "poststarthook/aggregator-reload-proxy-client-cert",
+    "poststarthook/apiservice-discovery-controller",
+    "poststarthook/apiservice-openapiv3-controller",
+    "poststarthook/start-kube-apiserver-identity-lease-controller",
+    "poststarthook/start-kube-apiserver-identity-lease-garbage-collector",
+    "poststarthook/start-kubernetes-service-cidr-controller",
+    "poststarthook/start-legacy-token-tracking-controller",
     "poststarthook/start-apiserver-admission-initializer",
     "poststarthook/generic-apiserver-start-informers",
     "poststarthook/storage-readiness",

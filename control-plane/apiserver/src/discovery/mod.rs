@@ -4,6 +4,7 @@ pub mod aggregated;
 pub mod groups;
 pub mod health;
 pub mod openapi;
+pub mod zpages;
 
 use std::sync::{Arc, OnceLock};
 
@@ -42,6 +43,8 @@ pub struct Handler {
     pub metrics: Arc<Metrics>,
     /// The hashes of the OpenAPI documents, recomputed when the set of served resources changes.
     pub documents: openapi::Documents,
+    /// The pages `/flagz` and `/statusz`.
+    pub pages: zpages::Pages,
     /// Adds and removes servers, if the embedding application supports it.
     pub membership: OnceLock<Box<dyn Membership>>,
     /// Metrics and health checks of the embedding application.
@@ -70,6 +73,8 @@ pub async fn serve(handler: &Handler, context: &Context) -> Reply {
         ["healthz", "plugins", name @ ..] => Ok(health::plugins(handler, context, &name.join("/")).await),
         ["healthz" | "livez" | "readyz", ..] => Ok(health::serve(&handler.readiness, context).await),
         ["version"] => Ok(reply::json(200, &version(context.registry.catalog().version()))),
+        ["flagz"] => handler.pages.flagz(context),
+        ["statusz"] => handler.pages.statusz(context),
         ["metrics"] => Ok(metrics(handler, &context.registry.catalog())),
         ["metrics", "slis"] => Ok(health::indicators(&handler.readiness).await),
         ["metrics", component] => component_metrics(handler, component).await,
@@ -115,7 +120,9 @@ fn paths(context: &Context) -> Vec<String> {
         ["/api", "/api/v1", "/apis", "/healthz", "/livez", "/metrics", "/openapi/v2"]
             .into_iter()
             .chain([
+                "/flagz",
                 "/metrics/slis",
+                "/statusz",
                 "/openapi/v3",
                 "/openid/v1/jwks",
                 "/readyz",

@@ -132,6 +132,7 @@ impl HandlerChain {
             readiness: readiness.clone(),
             metrics,
             documents: Default::default(),
+            pages: discovery::zpages::Pages::new(options),
             membership: Default::default(),
             reports: Default::default(),
         };
