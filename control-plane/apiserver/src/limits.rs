@@ -452,6 +452,11 @@ pub const AVAILABILITY_POLL: Duration = Duration::from_millis(500);
 /// Timeout for fetching an extension server's discovery document, as upstream.
 pub const AVAILABILITY_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Requests in one availability check, of which one must succeed, as upstream.
+pub const AVAILABILITY_ATTEMPTS: u32 = 5;
+/// Delay between these requests, so that a healthy server usually receives only one.
+pub const AVAILABILITY_STAGGER: Duration = Duration::from_millis(200);
+
 /// Maximum extension servers probed concurrently.
 pub const AVAILABILITY_PARALLEL: usize = 16;
 

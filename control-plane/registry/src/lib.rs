@@ -84,6 +84,7 @@ pub use audit::AuditAnnotations;
 pub use catalog::{
     Catalog, Conversion, Resource, Schema, Subresource,
     converter::{ConversionFn, Converter},
+    maturity,
 };
 pub use contract::{
     Caller, Deleted, Deletion, Encoded, Event, EventKind, FieldValidation, Fields, ListOptions, Listed,

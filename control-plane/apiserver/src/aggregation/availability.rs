@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::{Status, objects::Target};
-use futures::{StreamExt as _, stream};
+use futures::{FutureExt as _, StreamExt as _, future, stream};
 use prometheus_text::{Format, Kind, Page};
 use registry::{Caller, Registry, WriteOptions, bootstrap};
 use serde_json::{Value, json};
@@ -14,12 +14,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Aggregator, Backend, DiscoveryResult, OVERRIDABLE_GROUP, ServedDiscovery, api_services, identity,
-    is_available, openapi, proxy, read,
+    is_available, openapi, proxy, read, registration,
 };
 use crate::{
     authn::Identity,
     limits,
-    webhook::{Endpoints, ResolveError},
+    webhook::{Endpoints, ResolveError, Service},
 };
 
 fn caller() -> Caller {
@@ -42,7 +42,12 @@ pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown
             // time and the clock may have been adjusted since the certificate was issued.
             let age = jiff::Timestamp::now().duration_since(issued_at);
             let is_old = age.is_negative() || age.unsigned_abs() > limits::FRONT_PROXY_AGE_MAX;
-            if is_old || trusted != published || aggregator.identity.load().is_none() {
+            let is_missing = aggregator.identity.load().is_none();
+            if is_old
+                || is_missing
+                || trusted != published
+                || identity::was_deleted(&aggregator.registry).await
+            {
                 match identity::load_or_create(&aggregator.registry, &caller(), &trusted).await {
                     Ok(identity) => {
                         aggregator.identity.store(Arc::new(Some(identity)));
@@ -54,21 +59,40 @@ pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown
                 }
             }
             let mut seen = revisions(&aggregator);
+            let (catalog, backends) =
+                (aggregator.registry.catalog(), Backends::read(&aggregator.registry).await);
             restore(&aggregator).await;
             let all_available = probe_all(&aggregator, &mut seen).await;
             let period = if all_available { limits::AVAILABILITY_PERIOD } else { limits::AVAILABILITY_RETRY };
-            // Wake up early if an APIService changes, because a client that has just registered an extension
+            // Wake up early after a change, because a client that has just registered or started an extension
             // server is waiting for the `Available` condition.
-            let changed = changed(&aggregator, &seen);
+            let changed = async {
+                let registry = &aggregator.registry;
+                while !has_changed(&aggregator, &seen)
+                    && Arc::ptr_eq(&catalog, &registry.catalog())
+                    && !backends.have_changed(registry).await
+                {
+                    tokio::time::sleep(limits::AVAILABILITY_POLL).await;
+                }
+            };
             let _elapsed = tokio::time::timeout(period, changed).await;
         }
     };
     shutdown.run_until_cancelled(work).await;
 }
 
-/// Recreates the local APIService of a built-in group. Uninstalling an extension server that overrode the
-/// group deletes this APIService.
+/// Maintains the local APIServices. Uninstalling an extension server that overrode a built-in group deletes the
+/// group's APIService, or removes its Service.
 async fn restore(aggregator: &Aggregator) {
+    if let Err(why) = registration::reconcile_definitions(&aggregator.registry).await {
+        tracing::debug!(%why, "failed to update the APIServices of CRDs");
+    }
+    for (api_service, _) in registration::unmanaged(&aggregator.registry).unwrap_or_default() {
+        if read(&api_service).is_none() {
+            set_condition(aggregator, api_service, "True", "Local", "Local APIServices are always available")
+                .await;
+        }
+    }
     let restored = bootstrap::restore_api_services(&aggregator.registry, OVERRIDABLE_GROUP).await;
     if let Err(why) = restored {
         tracing::debug!(group = OVERRIDABLE_GROUP, %why, "failed to recreate the APIService");
@@ -83,16 +107,33 @@ fn revisions(aggregator: &Aggregator) -> Revisions {
     all.iter().flat_map(|all| all.iter()).map(|one| (one.name.clone(), one.revision)).collect()
 }
 
-async fn changed(aggregator: &Aggregator, seen: &Revisions) {
-    loop {
-        let all = aggregator.registry.cached(&api_services());
-        let mut now = all.iter().flat_map(|all| all.iter());
-        let is_changed = all.as_ref().map_or(0, registry::Snapshot::len) != seen.len()
-            || now.any(|one| seen.get(&one.name).is_none_or(|seen| *seen < one.revision));
-        if is_changed {
-            return;
+fn has_changed(aggregator: &Aggregator, seen: &Revisions) -> bool {
+    let all = aggregator.registry.cached(&api_services());
+    let mut now = all.iter().flat_map(|all| all.iter());
+    all.as_ref().map_or(0, registry::Snapshot::len) != seen.len()
+        || now.any(|one| seen.get(&one.name).is_none_or(|seen| *seen < one.revision))
+}
+
+/// The Services of the extension servers, and whether each had a ready endpoint.
+struct Backends(Vec<(Service, bool)>);
+
+impl Backends {
+    async fn read(registry: &Registry) -> Self {
+        let (endpoints, mut all) = (Endpoints::new(registry.downgrade()), Vec::new());
+        for one in registered_services(registry).unwrap_or_default() {
+            let is_ready = endpoints.resolve(&one.backend.service).await.is_ok();
+            all.push((one.backend.service, is_ready));
         }
-        tokio::time::sleep(limits::AVAILABILITY_POLL).await;
+        Self(all)
+    }
+
+    async fn have_changed(&self, registry: &Registry) -> bool {
+        for (service, was_ready) in &self.0 {
+            if Endpoints::new(registry.downgrade()).resolve(service).await.is_ok() != *was_ready {
+                return true;
+            }
+        }
+        false
     }
 }
 
@@ -144,12 +185,9 @@ pub(super) struct Registered {
 }
 
 pub(super) fn registered_services(registry: &Registry) -> Option<Vec<Registered>> {
-    let all = registry.cached(&api_services())?;
-    let registered = all.iter().filter_map(|found| {
-        let api_service = api::json::trusted::from_slice::<Value>(&found.json.bytes()).ok()?;
-        let text = |field: &str| api_service["spec"][field].as_str().unwrap_or_default().to_owned();
-        let (key, backend) = ((text("group"), text("version")), read(&api_service)?);
-        Some(Registered { api_service, revision: found.revision, key, backend })
+    let registered = registration::unmanaged(registry)?.into_iter().filter_map(|(api_service, revision)| {
+        let (key, backend) = (registration::key(&api_service), read(&api_service)?);
+        Some(Registered { api_service, revision, key, backend })
     });
     Some(registered.collect())
 }
@@ -199,7 +237,8 @@ async fn refresh_discovery(aggregator: &Aggregator, one: &Registered) -> Result<
     let (group, version) = &one.key;
     let (served, outcome) =
         match fetch_discovery(aggregator, &one.backend, &format!("/apis/{group}/{version}")).await {
-            Ok(resources) => {
+            Ok(None) => (None, Ok(())),
+            Ok(Some(resources)) => {
                 let openapi_v3 = openapi::v3_hash(aggregator, &one.backend, group, version).await;
                 (Some(ServedDiscovery { resources: Arc::new(resources), openapi_v3 }), Ok(()))
             }
@@ -209,12 +248,13 @@ async fn refresh_discovery(aggregator: &Aggregator, one: &Registered) -> Result<
     outcome
 }
 
-/// Fetches an extension server's discovery document. On failure, returns the condition's reason and message.
+/// Fetches an extension server's discovery document. A server is available even if the document is invalid. On
+/// failure, returns the condition's reason and message.
 async fn fetch_discovery(
     aggregator: &Aggregator,
     backend: &Backend,
     path: &str,
-) -> Result<Value, (&'static str, String)> {
+) -> Result<Option<Value>, (&'static str, String)> {
     let service = &backend.service;
     let failed = |why: String| {
         let url = format!("https://{}.{}.svc:{}{path}", service.name, service.namespace, service.port);
@@ -226,7 +266,10 @@ async fn fetch_discovery(
         ResolveError::NoPort { port, .. } => {
             ("ServicePortError", format!("{permit} is not listening on port {port}"))
         }
-        ResolveError::NoEndpoints(_) => {
+        ResolveError::NoEndpoints { has_slices: false, .. } => {
+            ("EndpointsNotFound", format!("cannot find endpointslices for {permit}"))
+        }
+        ResolveError::NoEndpoints { .. } => {
             ("MissingEndpoints", format!("endpointslices for {permit} have no addresses"))
         }
         ResolveError::Read(_) | ResolveError::Decode(_) => failed(why.to_string()),
@@ -236,12 +279,25 @@ async fn fetch_discovery(
         // Resolve the Service first to check that it exists. A pooled connection would keep working after the
         // Service is deleted.
         Endpoints::new(aggregator.registry.downgrade()).resolve(service).await.map_err(unresolved)?;
-        let response = proxy::read(aggregator, &requester, backend, path, limits::DISCOVERY_BYTES_MAX).await;
-        let (code, body) = response.map_err(failed)?;
-        if !code.is_success() {
-            return Err(failed(format!("bad status: {}", code.as_u16())));
-        }
-        api::json::from_slice(&body).map_err(|why| failed(why.to_string()))
+        let (requester, failed) = (&requester, &failed);
+        // Each new connection goes to the next endpoint, so one broken replica does not fail the check.
+        let attempt = |number: u32| async move {
+            tokio::time::sleep(limits::AVAILABILITY_STAGGER * number).await;
+            let response =
+                proxy::read(aggregator, requester, backend, path, limits::DISCOVERY_BYTES_MAX).await;
+            let why = match response {
+                Ok((code, body)) if code.is_success() => return Ok(body),
+                Ok((code, _)) => format!("bad status: {}", code.as_u16()),
+                Err(why) => why,
+            };
+            // Do not reuse a connection to a broken replica.
+            aggregator.clients.remove(backend);
+            Err(failed(why))
+        };
+        let attempts: Vec<_> =
+            (0..limits::AVAILABILITY_ATTEMPTS).map(|number| attempt(number).boxed()).collect();
+        let (body, _) = future::select_ok(attempts).await?;
+        Ok(api::json::from_slice::<Value>(&body).ok())
     };
     match tokio::time::timeout(limits::AVAILABILITY_TIMEOUT, work).await {
         Ok(result) => result,

@@ -1,20 +1,34 @@
 //! Discovery information for extension servers.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use registry::Registry;
 use serde_json::Value;
 
-use super::{Aggregator, availability::registered_services};
+use super::{Aggregator, registration};
 
-/// Returns the group versions served by extension servers, available or not, in order of priority.
-pub fn group_versions(registry: &Registry) -> Vec<(String, String)> {
-    let mut all = registered_services(registry).unwrap_or_default();
-    all.sort_by_cached_key(|one| {
-        let priority = |field: &str| one.api_service["spec"][field].as_i64().unwrap_or_default();
-        (-priority("groupPriorityMinimum"), -priority("versionPriority"), one.key.clone())
-    });
-    all.into_iter().map(|one| one.key).collect()
+/// The place of a group version in discovery. Higher priorities come first.
+pub struct Priority {
+    pub group: i64,
+    pub version: i64,
+    /// Whether an extension server serves the group version.
+    pub is_remote: bool,
+}
+
+impl Priority {
+    /// The priority of every custom resource, as upstream.
+    pub const CUSTOM: Self = Self { group: 1000, version: 100, is_remote: false };
+}
+
+/// Returns the priorities of the APIServices, available or not, by group and version. Those of CRDs are omitted.
+pub fn priorities(registry: &Registry) -> BTreeMap<(String, String), Priority> {
+    let priority = |(api_service, _): (Value, i64)| {
+        let spec = &api_service["spec"];
+        let number = |field: &str| spec[field].as_i64().unwrap_or_default();
+        let (group, version) = (number("groupPriorityMinimum"), number("versionPriority"));
+        (registration::key(&api_service), Priority { group, version, is_remote: spec["service"].is_object() })
+    };
+    registration::unmanaged(registry).unwrap_or_default().into_iter().map(priority).collect()
 }
 
 /// Returns the cached `APIResourceList` of an extension server, or `None` if the server is unavailable.

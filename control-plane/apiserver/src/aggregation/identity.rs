@@ -41,6 +41,11 @@ async fn read(registry: &Registry, target: &Target) -> Result<Option<Value>, Sta
     }
 }
 
+/// Whether the published configuration is known to be missing.
+pub async fn was_deleted(registry: &Registry) -> bool {
+    matches!(read(registry, &target("configmaps", CONFIG)).await, Ok(None))
+}
+
 /// Loads or creates the front-proxy CA, publishes it, and issues a client certificate.
 pub async fn load_or_create(
     registry: &Registry,

@@ -16,6 +16,7 @@ mod discovery;
 mod identity;
 pub mod openapi;
 mod proxy;
+mod registration;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -26,7 +27,7 @@ use registry::Registry;
 use serde_json::Value;
 
 pub use availability::{catch_up, follow};
-pub use discovery::{group_versions, resources};
+pub use discovery::{Priority, priorities, resources};
 pub(crate) use proxy::{call, get, serve};
 
 use self::identity::FrontProxy;

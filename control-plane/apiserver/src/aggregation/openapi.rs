@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use api::Status;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Aggregator, Backend, availability::own_identity, extension_server, proxy};
 use crate::limits;
@@ -19,8 +19,26 @@ async fn fetch(aggregator: &Aggregator, backend: &Backend, path: &str) -> Result
     if code.is_success() { Ok(body) } else { Err(format!("bad status: {}", code.as_u16())) }
 }
 
-/// Returns the hash that a server's OpenAPI v3 index lists for a group version, if any.
+/// Returns the hash of a server's OpenAPI v3 document for a group version, if it has one.
 pub(super) async fn v3_hash(
+    aggregator: &Aggregator,
+    backend: &Backend,
+    group: &str,
+    version: &str,
+) -> Option<String> {
+    match listed_hash(aggregator, backend, group, version).await {
+        Some(hash) => Some(hash),
+        None => Some(api::openapi::v3::hash(&converted(aggregator, backend, group, version).await?)),
+    }
+}
+
+/// Derives an OpenAPI v3 document for a server that publishes only OpenAPI v2.
+async fn converted(aggregator: &Aggregator, backend: &Backend, group: &str, version: &str) -> Option<Bytes> {
+    let json = fetch(aggregator, backend, "/openapi/v2").await.ok()?;
+    V2Document { prefix: format!("/apis/{group}/{version}/"), json }.to_v3()
+}
+
+async fn listed_hash(
     aggregator: &Aggregator,
     backend: &Backend,
     group: &str,
@@ -47,7 +65,10 @@ pub async fn v3_document(aggregator: &Aggregator, group: &str, version: &str) ->
     let is_listed = v3_index(aggregator).iter().any(|(listed, _)| *listed == path);
     let to = extension_server(&aggregator.registry, &format!("/{path}")).filter(|_| is_listed);
     let to = to.ok_or_else(Status::no_such_resource)?;
-    let document = fetch(aggregator, &to.backend, &format!("/openapi/v3/{path}")).await;
+    let document = match fetch(aggregator, &to.backend, &format!("/openapi/v3/{path}")).await {
+        Err(why) => converted(aggregator, &to.backend, group, version).await.ok_or(why),
+        fetched => fetched,
+    };
     document.map_err(|why| Status::unavailable(format!("error trying to reach service: {why}")))
 }
 
@@ -110,12 +131,63 @@ impl V2Document {
             ours[section][name] = value.clone();
         }
     }
+
+    /// Converts the group version's part of the document to OpenAPI v3. Returns `None` if that part is empty.
+    fn to_v3(&self) -> Option<Bytes> {
+        let mut v2 = json!({"definitions": {}, "parameters": {}});
+        self.merge_into(&mut v2);
+        let mut paths = v2.get_mut("paths")?.take();
+        for item in paths.as_object_mut()?.values_mut() {
+            convert_operation(item, &v2["parameters"]);
+            for operation in item.as_object_mut().into_iter().flat_map(|item| item.values_mut()) {
+                convert_operation(operation, &v2["parameters"]);
+            }
+        }
+        let v3 = json!({"openapi": "3.0.0", "info": {"title": "Kubernetes", "version": "unversioned"},
+            "paths": paths, "components": {"schemas": v2["definitions"]}});
+        Some(v3.to_string().replace("\"#/definitions/", "\"#/components/schemas/").into())
+    }
+}
+
+/// Converts the parameters and responses of an operation or a path to OpenAPI v3. `shared` holds the parameters
+/// that references name.
+fn convert_operation(operation: &mut Value, shared: &Value) {
+    let Some(operation) = operation.as_object_mut() else { return };
+    let content = |media: Option<&Value>, schema: &Value| -> Value {
+        let mut media: Vec<&str> =
+            media.and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str).collect();
+        media.extend(media.is_empty().then_some("application/json"));
+        media.into_iter().map(|media| (media, json!({"schema": schema}))).collect()
+    };
+    let (consumes, produces) = (operation.remove("consumes"), operation.remove("produces"));
+    operation.remove("schemes");
+    if let Some(Value::Array(parameters)) = operation.remove("parameters") {
+        let mut converted = Vec::new();
+        for one in &parameters {
+            let name = one["$ref"].as_str().and_then(|reference| reference.strip_prefix("#/parameters/"));
+            let one = name.map_or(one, |name| &shared[name]);
+            if one["in"] == "body" {
+                operation.insert(
+                    "requestBody".into(),
+                    json!({"content": content(consumes.as_ref(), &one["schema"])}),
+                );
+            } else {
+                converted.push(json!({"name": one["name"], "in": one["in"], "required": one["required"] == true,
+                    "description": one["description"].as_str().unwrap_or_default(), "schema": {"type": one["type"]}}));
+            }
+        }
+        operation.insert("parameters".into(), converted.into());
+    }
+    let responses = operation.get_mut("responses").and_then(Value::as_object_mut);
+    for response in responses.into_iter().flat_map(|all| all.values_mut()).filter_map(Value::as_object_mut) {
+        if let Some(schema) = response.remove("schema") {
+            response.insert("content".into(), content(produces.as_ref(), &schema));
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn merged(definitions: &Value) -> Value {
@@ -132,6 +204,24 @@ mod tests {
         let ours = merged(&json!({"Thing": thing, "Meta": "theirs", "Pod": {}}));
         assert_eq!(ours["definitions"], json!({"Meta": "ours", "Thing": thing}));
         assert_eq!(ours["paths"].as_object().unwrap().keys().collect::<Vec<_>>(), ["/apis/a.io/v1/things"]);
+    }
+
+    #[test]
+    fn a_v2_document_is_converted_to_v3() {
+        let schema = json!({"$ref": "#/definitions/Thing"});
+        let post =
+            json!({"parameters": [{"$ref": "#/parameters/b"}], "responses": {"200": {"schema": schema}}});
+        let v2 = json!({"paths": {"/apis/a.io/v1/things": {"post": post}}, "definitions": {"Thing": {}},
+            "parameters": {"b": {"in": "body", "schema": schema}}});
+        let convert =
+            |prefix: &str| V2Document { prefix: prefix.into(), json: v2.to_string().into() }.to_v3();
+        let v3: Value = api::json::from_slice(&convert("/apis/a.io/v1/").unwrap()).unwrap();
+        let body =
+            json!({"content": {"application/json": {"schema": {"$ref": "#/components/schemas/Thing"}}}});
+        let expected = json!({"parameters": [], "requestBody": body, "responses": {"200": body}});
+        assert_eq!(v3["paths"]["/apis/a.io/v1/things"]["post"], expected);
+        assert_eq!(v3["components"]["schemas"], json!({"Thing": {}}));
+        assert_eq!(convert("/apis/b.io/v1/"), None);
     }
 
     #[test]

@@ -56,7 +56,15 @@ pub async fn serve(
         };
     }
     let outgoing = outgoing.map(|_| request.into_body().map_err(BoxError::from).boxed_unsync());
-    let (mut parts, body) = match send(aggregator, &to.backend, outgoing).await {
+    let sending = send(aggregator, &to.backend, outgoing);
+    // Clients wait for the discovery documents of all groups, so a stuck server must fail quickly.
+    let is_discovery =
+        !context.what.is_resource() && context.what.path.trim_matches('/').split('/').count() == 3;
+    let response = match is_discovery {
+        true => tokio::time::timeout(limits::AVAILABILITY_TIMEOUT, sending).await,
+        false => Ok(sending.await),
+    };
+    let (mut parts, body) = match response.unwrap_or_else(|_| Err("context deadline exceeded".into())) {
         Ok(response) => response.into_parts(),
         Err(why) => return Ok(plain(503, &format!("error trying to reach service: {why}"))),
     };

@@ -48,7 +48,10 @@ fn document(aggregator: &Aggregator, context: &Context, core: bool, version: &'s
     };
     let items = groups.iter().map(|(group, versions)| Group {
         metadata: Metadata { name: group },
-        versions: versions.iter().map(|version| of_version(aggregator, &catalog, group, version)).collect(),
+        versions: versions
+            .iter()
+            .map(|version| of_version(aggregator, context, &catalog, group, version))
+            .collect(),
     });
     let list = GroupList {
         kind: "APIGroupDiscoveryList",
@@ -135,11 +138,14 @@ struct Subresource<'a> {
 
 fn of_version<'a>(
     aggregator: &Aggregator,
+    context: &Context,
     catalog: &'a Catalog,
     group: &str,
     version: &'a str,
 ) -> Version<'a> {
-    if !catalog.has_version(group, version) {
+    if !catalog.has_version(group, version)
+        || aggregation::server_of(&context.registry, group, version).is_some()
+    {
         let listed = aggregation::resources(aggregator, group, version);
         let freshness = if listed.is_some() { "Current" } else { "Stale" };
         let resources = listed.map(|listed| from_resource_list(&listed, group, version)).unwrap_or_default();

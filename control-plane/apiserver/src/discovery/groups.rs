@@ -1,6 +1,8 @@
 //! Unaggregated discovery of groups, versions and resources. Fields are in upstream's order, for human
 //! readers.
 
+use std::{cmp::Reverse, collections::BTreeSet};
+
 use api::Status;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use registry::{Catalog, Registry, Resource};
@@ -8,7 +10,7 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use crate::{
-    aggregation,
+    aggregation::{self, Priority},
     context::Context,
     reply::{self, Response},
     rest::{
@@ -91,16 +93,36 @@ struct ApiResource<'a> {
     storage_version_hash: String,
 }
 
-/// Returns all groups with their versions. Groups of extension servers come last.
+/// Returns all groups with their versions, both in order of priority. Clients resolve an ambiguous resource name
+/// to the first group that has it.
 pub fn all_groups(registry: &Registry) -> Vec<(String, Vec<String>)> {
-    let mut all = groups(&registry.catalog());
-    for (group, version) in aggregation::group_versions(registry) {
-        match all.iter_mut().find(|(known, _)| *known == group) {
-            Some((_, versions)) if versions.contains(&version) => {}
-            Some((_, versions)) => versions.push(version),
-            None => all.push((group, vec![version])),
+    /// Ranks a built-in group without an APIService, such as `apiregistration.k8s.io`, above all others.
+    const FIRST: Priority = Priority { group: i64::MAX, version: 0, is_remote: false };
+    let (catalog, registered) = (registry.catalog(), aggregation::priorities(registry));
+    let mut all = groups(&catalog);
+    for ((group, version), _) in
+        registered.iter().filter(|((group, _), one)| one.is_remote && !group.is_empty())
+    {
+        match all.iter_mut().find(|(known, _)| known == group) {
+            Some((_, versions)) if versions.contains(version) => {}
+            Some((_, versions)) => versions.push(version.clone()),
+            None => all.push((group.clone(), vec![version.clone()])),
         }
     }
+    let built_in = catalog.rows().iter().filter(|row| !row.is_custom());
+    let built_in: BTreeSet<_> = built_in.map(|row| (row.group.clone(), row.version.clone())).collect();
+    let priority = |group: &str, version: &str| {
+        let key = (group.to_owned(), version.to_owned());
+        registered.get(&key).unwrap_or(if built_in.contains(&key) { &FIRST } else { &Priority::CUSTOM })
+    };
+    for (group, versions) in &mut all {
+        versions.sort_by_cached_key(|version| {
+            Reverse((priority(group, version).version, registry::maturity(version)))
+        });
+    }
+    all.sort_by_cached_key(|(group, versions)| {
+        (Reverse(versions.iter().map(|version| priority(group, version).group).max()), group.clone())
+    });
     all
 }
 

@@ -131,9 +131,9 @@ fn paths(context: &Context) -> Vec<String> {
             ])
             .map(str::to_owned)
             .collect();
-    for row in context.registry.catalog().rows().iter().filter(|row| !row.group.is_empty()) {
-        paths.push(format!("/apis/{}", row.group));
-        paths.push(format!("/apis/{}/{}", row.group, row.version));
+    for (group, versions) in groups::all_groups(&context.registry) {
+        paths.push(format!("/apis/{group}"));
+        paths.extend(versions.iter().map(|version| format!("/apis/{group}/{version}")));
     }
     paths.sort();
     paths.dedup();

@@ -45,6 +45,11 @@ impl<K: Eq + Hash + Clone, V: Clone> LruCache<K, V> {
         Ok(value)
     }
 
+    /// Removes one entry.
+    pub(crate) fn remove(&self, key: &K) {
+        self.known.lock().values.remove(key);
+    }
+
     /// Removes all entries.
     pub(crate) fn clear(&self) {
         self.known.lock().values.clear();

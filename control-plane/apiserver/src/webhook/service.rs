@@ -25,8 +25,8 @@ pub enum ResolveError {
     NotFound(String),
     #[error("no service port {port} found for service {name:?}")]
     NoPort { name: String, port: u16 },
-    #[error("no endpoints available for service {0:?}")]
-    NoEndpoints(String),
+    #[error("no endpoints available for service {name:?}")]
+    NoEndpoints { name: String, has_slices: bool },
     #[error(transparent)]
     Read(#[from] Status),
     #[error(transparent)]
@@ -105,7 +105,11 @@ fn addresses(
     if ready.is_empty() {
         ready = slices.iter().flat_map(of_slice).collect();
     }
-    if ready.is_empty() { Err(ResolveError::NoEndpoints(name.clone())) } else { Ok(ready) }
+    if ready.is_empty() {
+        Err(ResolveError::NoEndpoints { name: name.clone(), has_slices: !slices.is_empty() })
+    } else {
+        Ok(ready)
+    }
 }
 
 /// Returns the ready endpoints of an EndpointSlice in `namespace`, for the named port.

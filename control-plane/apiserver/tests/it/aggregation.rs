@@ -30,6 +30,13 @@ async fn echo_request(mut request: Request<Incoming>, connection: usize) -> http
         .collect::<serde_json::Map<_, _>>()
         .into();
     let path = request.uri().path().to_owned();
+    if connection == 0 {
+        // The first connection reaches a broken replica.
+        return Ok(Response::builder().status(500).body(Full::default()).unwrap());
+    }
+    if request.uri().query() == Some("stuck") {
+        std::future::pending::<()>().await;
+    }
     if request.headers().contains_key("upgrade") {
         let upgrade = hyper::upgrade::on(&mut request);
         tokio::spawn(async move {
@@ -141,10 +148,9 @@ async fn extension_server_responses_are_passed_through() {
     let led_away = person.get(&format!("{THINGS}/elsewhere")).await;
     let expected = "the backend attempted to redirect this request, which is not permitted\n";
     assert_eq!((led_away.code.as_u16(), &led_away.body[..]), (502, expected.as_bytes()));
+    assert_eq!(person.get("/apis/behind.io/v1?stuck").await.code, 503);
     // Once the Service is deleted, requests fail immediately.
     assert_eq!(person.delete("/api/v1/namespaces/default/services/behind").await.code, 200);
-    let touched = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
-    person.merge(&format!("{SERVICES}/v1.behind.io"), touched).await;
     wait_for("the extension server to be unavailable", async || {
         let gone = person.get(THINGS).await;
         gone.code == 503 && gone.body == "service unavailable\n"
@@ -165,6 +171,54 @@ async fn uninstalling_metrics_server_restores_the_built_in_api() {
     })
     .await;
     assert_eq!(admin.get(&path).await.json()["status"]["conditions"][0]["reason"], "Local");
+}
+
+#[tokio::test]
+async fn the_condition_follows_the_service() {
+    let cluster = Cluster::start().await;
+    let (mut admin, path) = (cluster.admin().await, format!("{SERVICES}/v1beta1.metrics.k8s.io"));
+    let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "m"}, "spec": {"ports": [{"port": 443}]}});
+    admin.create("/api/v1/namespaces/default/services", &service).await;
+    for (service, reason) in
+        [(json!({"name": "m", "namespace": "default"}), "EndpointsNotFound"), (Value::Null, "Local")]
+    {
+        admin.merge(&path, json!({"spec": {"service": service}}).to_string()).await;
+        wait_for(reason, async || {
+            admin.get(&path).await.json()["status"]["conditions"][0]["reason"] == reason
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn definitions_are_registered_and_groups_are_sorted_by_priority() {
+    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "ships.a.io"},
+        "spec": {"group": "a.io", "scope": "Cluster", "names": {"plural": "ships", "kind": "Ship"}, "versions": [version]}});
+    admin.create(DEFINITIONS, &definition).await;
+    let path = format!("{SERVICES}/v1.a.io");
+    wait_for("the APIService of the CRD", async || admin.get(&path).await.code == 200).await;
+    for version in ["v1beta1", "v1beta2"] {
+        let api_service = json!({"apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": format!("{version}.b.io")},
+            "spec": {"group": "b.io", "version": version, "service": {"name": "none", "namespace": "default"},
+                "groupPriorityMinimum": 1500, "versionPriority": 15}});
+        admin.create(SERVICES, &api_service).await;
+    }
+    let listed = admin.get("/apis").await.json();
+    let groups = listed["groups"].as_array().unwrap();
+    let place = |name: &str| groups.iter().position(|group| group["name"] == name).unwrap();
+    assert!(["apiregistration.k8s.io", "apps", "b.io", "a.io"].map(place).is_sorted(), "{listed}");
+    assert_eq!(groups[place("b.io")]["preferredVersion"]["version"], "v1beta2");
+    assert!(admin.get("/").await.json()["paths"].as_array().unwrap().contains(&json!("/apis/b.io/v1beta2")));
+
+    let configuration = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
+    assert_eq!(admin.delete(configuration).await.code, 200);
+    admin.delete(&format!("{DEFINITIONS}/ships.a.io")).await;
+    wait_for("the deletion of the APIService", async || admin.get(&path).await.code == 404).await;
+    wait_for("the authentication configuration", async || admin.get(configuration).await.code == 200).await;
 }
 
 #[tokio::test]

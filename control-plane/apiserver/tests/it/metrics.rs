@@ -58,6 +58,8 @@ async fn an_extension_server_takes_the_metrics_over() {
     // The APIService has no backend, so a 503 shows that requests are routed to the APIService instead of the
     // built-in metrics API.
     wait_for("routing to the extension server", async || admin.get(&nodes).await.code == 503).await;
+    let accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+    assert!(admin.with("accept", accept).get("/apis").await.json().to_string().contains("\"Stale\""));
 }
 
 #[tokio::test]

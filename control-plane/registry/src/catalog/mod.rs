@@ -324,7 +324,7 @@ impl Catalog {
 
 /// Returns the sort key for version priority: `v2`, `v1`, `v1beta2`, `v1alpha1`, then others by name
 /// (k8s.io/apimachinery pkg/version).
-pub(crate) fn maturity(version: &str) -> (u8, u64, u64, Reverse<String>) {
+pub fn maturity(version: &str) -> (u8, u64, u64, Reverse<String>) {
     let other = (0, 0, 0, Reverse(version.to_owned()));
     let Some(rest) = version.strip_prefix('v') else { return other };
     let end = rest.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(rest.len());
