@@ -27,6 +27,7 @@ mod cluster_admin;
 pub mod encryption;
 pub mod files;
 pub mod http;
+mod identity_lease;
 pub mod join;
 mod limits;
 pub mod lineage;

@@ -23,7 +23,7 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::{ServerOptions, certificates, join::cluster_info::Settings};
+use crate::{ServerOptions, certificates, identity_lease, join::cluster_info::Settings};
 
 /// Namespace of the server Leases.
 const NAMESPACE: &str = "kube-system";
@@ -34,6 +34,8 @@ const LIFETIME_S: u64 = 10;
 const LONE_LIFETIME_S: u64 = 50;
 /// Interval and connect timeout for probing the other servers.
 const PROBE: Duration = Duration::from_secs(1);
+/// Interval for restoring deleted system objects and renewing the identity Lease, as upstream.
+const UPKEEP: Duration = Duration::from_secs(10);
 
 /// The annotation on the Raft leader's Lease that holds the other members' replication [`lags`] as JSON. Only
 /// the leader can measure them.
@@ -53,6 +55,9 @@ pub struct Presence {
     member: Option<store::Handle>,
     connect: Connect,
     renewed: Option<Instant>,
+    /// The time of the last [`Self::maintain`].
+    maintained: Option<Instant>,
+    identity: identity_lease::Holder,
     /// The revision of our Lease after the last renewal; 0 if it is unknown.
     revision: u64,
     renewals: Renewals,
@@ -84,6 +89,8 @@ impl Presence {
             rotating_ca,
             member,
             renewed: None,
+            maintained: None,
+            identity: identity_lease::Holder::new(&options.name, address),
             revision: 0,
             renewals: Renewals::default(),
             is_published: false,
@@ -100,8 +107,27 @@ impl Presence {
             has_failed = done.is_err();
             // During a failure, other servers may have published a server list that omits this server.
             self.is_published &= !has_failed;
+            if !has_failed && self.maintained.is_none_or(|at| at.elapsed() >= UPKEEP) {
+                if let Some(Err(why)) = shutdown.run_until_cancelled(Box::pin(self.maintain())).await {
+                    tracing::debug!(%why, "cannot maintain the system objects");
+                }
+                self.maintained = Some(Instant::now());
+            }
             shutdown.run_until_cancelled(tokio::time::sleep(PROBE)).await;
         }
+    }
+
+    /// Restores deleted system objects and renews the identity Lease. A stuck webhook must not delay the renewal
+    /// of the server's own Lease, so the time is limited.
+    async fn maintain(&mut self) -> Result<(), Status> {
+        let work = async {
+            let servers = registry::bootstrap::restore_servers(&self.registry, &self.settings.servers).await;
+            let objects = registry::bootstrap::restore(&self.registry).await;
+            let renewed = self.identity.renew(&self.registry, self.renewals.0.len() <= 1).await;
+            servers.and(objects).and(renewed)
+        };
+        let limited = tokio::time::timeout(Duration::from_secs(LIFETIME_S / 2), work).await;
+        limited.unwrap_or_else(|_| Err(Status::timeout("the requests did not complete")))
     }
 
     async fn round(&mut self) -> Result<(), Status> {
@@ -228,7 +254,7 @@ async fn if_listening(connect: Connect, address: SocketAddr) -> Option<SocketAdd
     tokio::time::timeout(PROBE, connect(address)).await.ok()?.ok().map(|_| address)
 }
 
-fn leases() -> GroupVersionResource {
+pub(crate) fn leases() -> GroupVersionResource {
     GroupVersionResource::new("coordination.k8s.io", "v1", "leases")
 }
 
@@ -250,7 +276,11 @@ pub(crate) fn write_options() -> WriteOptions {
 }
 
 /// Merges `object` into the stored object, or creates it. Returns the revision of the write, or 0.
-async fn upsert(registry: &Registry, resource: GroupVersionResource, object: Value) -> Result<u64, Status> {
+pub(crate) async fn upsert(
+    registry: &Registry,
+    resource: GroupVersionResource,
+    object: Value,
+) -> Result<u64, Status> {
     let revision = |written: registry::Written| {
         let stored: Value = api::json::from_slice(&written.json).unwrap_or_default();
         api::meta::resource_version(&stored).parse::<u64>().unwrap_or(0)

@@ -1,4 +1,4 @@
-//! Tests that a single server skips Lease renewals while they are unnecessary.
+//! Tests the Leases of a single server, which skips renewals while they are unnecessary.
 
 use std::time::Duration;
 
@@ -49,4 +49,15 @@ async fn a_lone_server_skips_renewals_until_a_rival_reads_or_takes_the_lease() {
         observe(client, taken).await.filter(|spec| spec.lease_transitions > before_taken.lease_transitions)
     };
     wait_for("a new term", regained).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_publishes_an_identity_lease() {
+    let cluster = Cluster::builder().start().await.unwrap();
+    let client = &cluster.servers()[0].client();
+    let published = move || async move {
+        let leases = client.namespaced::<Lease>(NAMESPACE).list().await.ok()?;
+        leases.into_iter().filter_map(|lease| lease.metadata.name).find(|name| name.starts_with("apiserver-"))
+    };
+    wait_for("the identity Lease", published).await.unwrap();
 }

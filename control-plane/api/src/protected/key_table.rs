@@ -115,6 +115,7 @@ pub(super) const KEY_TABLE: &[KeyRow] = &[
     // meaning. For example, any node can claim any `kubernetes.io/hostname`.
     row("kubernetes", ANY, &[Is(Authorized)], &[
         "alpha.kubernetes.io/provided-node-ip", "apf.kubernetes.io/autoupdate-spec",
+        "apiserver.kubernetes.io/identity",
         "api-approved.kubernetes.io", "app.kubernetes.io/*", "apps.kubernetes.io/pod-index",
         "autoscaling.alpha.kubernetes.io/*", "batch.kubernetes.io/*", "beta.kubernetes.io/*", "cdi.k8s.io/*",
         "control-plane.alpha.kubernetes.io/leader", "controller-revision-hash", "controller-uid",
@@ -126,7 +127,7 @@ pub(super) const KEY_TABLE: &[KeyRow] = &[
         "ipaddress.kubernetes.io/*", "job-name", "k8s.io/initial-events-end",
         "kube-aggregator.kubernetes.io/automanaged", "kubectl.kubernetes.io/*", "kubernetes.io/arch",
         "kubernetes.io/bootstrapping", "kubernetes.io/cluster-service", "kubernetes.io/description",
-        "kubernetes.io/enforce-mountable-secrets",
+        "kubernetes.io/enforce-mountable-secrets", "kubernetes.io/peer-advertise-address",
         "kubernetes.io/hostname", "kubernetes.io/legacy-token-*", "kubernetes.io/limit-ranger",
         "kubernetes.io/metadata.name", "kubernetes.io/name", "kubernetes.io/os", "kubernetes.io/role",
         "kubernetes.io/service-account.*", "kubernetes.io/service-name", "multicluster.kubernetes.io/*",

@@ -17,7 +17,7 @@ use async_recursion::async_recursion as boxed;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 
-pub use servers::{publish_api, publish_dns, publish_servers};
+pub use servers::{publish_api, publish_dns, publish_servers, restore_servers};
 
 use crate::{Apis, Caller, ListOptions, Registry, WriteOptions, limits};
 
@@ -47,6 +47,19 @@ pub async fn ensure(registry: &Registry) -> Result<(), Status> {
     }
     publish_versions(registry).await?;
     registry.repair_claims_unreported().await.map(drop)
+}
+
+/// Recreates the system namespaces, the default ServiceCIDR and the token tracking ConfigMap if they are missing.
+/// Servers call this periodically.
+#[boxed]
+pub async fn restore(registry: &Registry) -> Result<(), Status> {
+    let mut all = objects::all(registry.options());
+    all.retain(|object| object["kind"] == "Namespace" || object["kind"] == "ServiceCIDR");
+    all.push(objects::token_tracking(&crate::clock::now()));
+    for object in all {
+        servers::create_absent(registry, object).await?;
+    }
+    Ok(())
 }
 
 /// Creates a default role or binding, or adds the rules and subjects that this version needs.

@@ -28,6 +28,12 @@ pub(super) fn all(options: &Options) -> Vec<Value> {
     objects
 }
 
+/// Returns the ConfigMap that says since which day the use of legacy service account tokens has been recorded.
+pub(super) fn token_tracking(now: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"since": now.split('T').next()},
+        "metadata": {"name": "kube-apiserver-legacy-service-account-token-tracking", "namespace": "kube-system"}})
+}
+
 /// Returns the default StorageClass, backed by directories on the pod's node, and its k3s-compatible alias
 /// `local-path`.
 pub(super) fn storage_classes() -> Vec<Value> {

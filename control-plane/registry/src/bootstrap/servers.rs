@@ -20,7 +20,7 @@ pub async fn publish_api(registry: &Registry, port: u16) -> Result<(), Status> {
     if registry.options().apis == Apis::Generic {
         return Ok(());
     }
-    create_service(registry, service(registry, port)).await
+    create_absent(registry, service(registry, port)).await
 }
 
 /// Publishes the addresses of the live servers as the endpoints of `default/kubernetes`. They must share one
@@ -39,6 +39,30 @@ pub async fn publish_servers(registry: &Registry, endpoints: &[SocketAddr]) -> R
     put(registry, legacy_endpoints(&addresses, port)).await
 }
 
+/// Republishes the Service `default/kubernetes` and its endpoints if one of them is missing or lists none of
+/// the live servers. Smaller differences are left alone, because servers can disagree about which are live.
+#[boxed]
+pub async fn restore_servers(registry: &Registry, endpoints: &[SocketAddr]) -> Result<(), Status> {
+    let Some(first) = endpoints.first().filter(|_| registry.options().apis != Apis::Generic) else {
+        return Ok(());
+    };
+    publish_api(registry, first.port()).await?;
+    // Loopback addresses are not valid endpoints.
+    if first.ip().is_loopback() {
+        return Ok(());
+    }
+    for object in [slice(&[], 0), legacy_endpoints(&[], 0)] {
+        let stored = match registry.get(&target_of(registry, &object)?, "").await {
+            Err(status) if status.is(Reason::NotFound) => String::new(),
+            stored => String::from_utf8_lossy(&stored?).into_owned(),
+        };
+        if !endpoints.iter().any(|server| stored.contains(&format!("\"{}\"", server.ip()))) {
+            return publish_servers(registry, endpoints).await;
+        }
+    }
+    Ok(())
+}
+
 /// Creates the Service `kube-system/kube-dns`, which advertises the cluster DNS `address`. Every node serves
 /// that address locally, so the Service has no endpoints and is labeled for service proxies to ignore.
 #[boxed]
@@ -52,20 +76,20 @@ pub async fn publish_dns(registry: &Registry, address: IpAddr) -> Result<(), Sta
     let service = json!({"apiVersion": "v1", "kind": "Service",
         "metadata": {"name": "kube-dns", "namespace": "kube-system", "labels": labels},
         "spec": {"type": "ClusterIP", "clusterIP": address.to_string(), "ports": [port("dns", "UDP"), port("dns-tcp", "TCP")]}});
-    create_service(registry, service).await
+    create_absent(registry, service).await
 }
 
-/// Creates a Service with a fixed cluster IP, unless it exists.
-async fn create_service(registry: &Registry, service: Value) -> Result<(), Status> {
-    let target = target_of(registry, &service)?;
-    // Creating the Service a second time fails because its cluster IP is taken, not with `AlreadyExists`.
+/// Creates an object that the store lacks, such as a Service with a fixed cluster IP.
+pub(super) async fn create_absent(registry: &Registry, object: Value) -> Result<(), Status> {
+    let target = target_of(registry, &object)?;
+    // Creating a Service a second time fails because its cluster IP is taken, not with `AlreadyExists`.
     // Check whether it exists first, and check again after a failure in case another server created it
     // concurrently.
     match registry.get(&target, "").await {
         Err(status) if status.is(Reason::NotFound) => {}
         found => return found.map(drop),
     }
-    let created = create_missing(registry, service).await;
+    let created = create_missing(registry, object).await;
     if created.is_err() && registry.get(&target, "").await.is_ok() {
         return Ok(());
     }

@@ -440,3 +440,27 @@ async fn repair_reports_allocations_that_are_out_of_range_once() {
     let events = world.list("events", Default::default()).await.unwrap();
     assert_eq!(names(&events), ["a.clusteripoutofrange", "a.portoutofrange"]);
 }
+
+#[tokio::test]
+async fn deleted_system_objects_are_restored() {
+    let world = world().await;
+    let (registry, servers) = (&world.registry, ["192.0.2.1:6443".parse().unwrap()]);
+    let restore = async || {
+        registry::bootstrap::restore(registry).await.unwrap();
+        registry::bootstrap::restore_servers(registry, &servers).await.unwrap();
+    };
+    restore().await;
+    for (group, plural, namespace, name) in [
+        ("", "services", "default", "kubernetes"),
+        ("", "endpoints", "default", "kubernetes"),
+        ("discovery.k8s.io", "endpointslices", "default", "kubernetes"),
+        ("", "configmaps", "kube-system", "kube-apiserver-legacy-service-account-token-tracking"),
+    ] {
+        let target =
+            api::objects::Target::new(api::GroupVersionResource::new(group, "v1", plural), namespace, name);
+        let (admin, options) = (registry::Caller::new("admin", &["system:masters"]), Default::default());
+        registry.delete(&admin, &target, json!({}), &options).await.unwrap();
+        restore().await;
+        assert!(registry.get(&target, "").await.is_ok(), "{plural}");
+    }
+}
