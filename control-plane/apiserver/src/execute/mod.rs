@@ -31,7 +31,6 @@ use tracing::Instrument as _;
 
 pub use self::{
     past::bad_path,
-    review::is_review,
     verbs::{Authorized, List, Write},
 };
 use crate::{

@@ -10,12 +10,6 @@ use crate::{
     authz::{Authorizer, review as permissions},
 };
 
-/// Returns whether creating this resource evaluates a review. A Binding is not stored either, but it changes a
-/// pod.
-pub fn is_review(row: &Resource) -> bool {
-    row.location.is_none() && row.kind != "Binding"
-}
-
 /// Evaluates a review that matches its schema. Reviews skip admission, as in Kubernetes v1.37, because a rule
 /// that rejects them would break delegated authentication and authorization.
 pub async fn evaluate(

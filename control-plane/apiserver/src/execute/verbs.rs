@@ -195,7 +195,7 @@ impl Authorized<'_> {
         }
         let (caller, authenticator) = (&requester.caller, &self.executor.authenticator);
         let object: Object = match write {
-            Write::Create(mut body) if review::is_review(row) => {
+            Write::Create(mut body) if row.is_review() => {
                 let warnings = row.check_body(&mut body, options.field_validation)?;
                 let review = review::evaluate(authenticator, authorizer, self.request, row, body);
                 Object::new(201, &Box::pin(review).await?, warnings)?

@@ -18,7 +18,6 @@ use std::sync::Arc;
 
 use api::Status;
 use http::{Method, Request};
-use registry::Resource;
 use tonic::body::Body as RequestBody;
 
 use self::frames::Frames;
@@ -70,20 +69,6 @@ pub async fn dispatch(
         }
         _ => write::write(handler, authorized, context, wanted, request.into_body()).await,
     }?;
-    if let Some(why) = deprecation(row) {
-        reply::warn(&mut response, &[why.to_owned()]);
-    }
+    reply::warn(&mut response, row.deprecation.as_slice());
     Ok(response)
 }
-
-/// Returns the deprecation warning of a resource, if any.
-fn deprecation(row: &Resource) -> Option<&str> {
-    let builtin = DEPRECATED.iter().find(|(kind, _)| row.group.is_empty() && *kind == row.kind);
-    row.deprecation.as_deref().or(builtin.map(|(_, why)| *why))
-}
-
-/// Deprecated kinds in the core group, with their warnings.
-const DEPRECATED: [(&str, &str); 2] = [
-    ("ComponentStatus", "v1 ComponentStatus is deprecated in v1.19+"),
-    ("Endpoints", "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
-];

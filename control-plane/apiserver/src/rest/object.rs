@@ -16,15 +16,14 @@ use crate::{
     reply::{self, Reply, Response},
 };
 
-/// Subresources that return the object itself or a Scale, and therefore support tables.
-const TABLE_SUBRESOURCES: [&str; 7] =
-    ["", "status", "scale", "approval", "ephemeralcontainers", "finalize", "resize"];
-
 /// Returns the representations that a resource supports.
 pub(super) fn offer(context: &Context, row: &Resource) -> Offer {
+    // A subresource that can be updated returns the object itself or a Scale.
+    let subresource = row.subresource(&context.what.subresource);
+    let has_rows = subresource.is_none_or(|sub| sub.verbs.iter().any(|verb| verb == "update"));
     Offer {
         protobuf: schema::Table::builtin().kind(&row.gvk()).is_some(),
-        tables: row.serves("get") && TABLE_SUBRESOURCES.contains(&context.what.subresource.as_str()),
+        tables: row.serves("get") && has_rows,
         metadata: true,
     }
 }

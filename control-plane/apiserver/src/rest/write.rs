@@ -9,7 +9,7 @@ use tonic::body::Body as RequestBody;
 use super::{Handler, body, list, negotiate::Representation, object, options};
 use crate::{
     context::Context,
-    execute::{self, Authorized, Write},
+    execute::{Authorized, Write},
     reply::{self, Reply},
 };
 
@@ -133,7 +133,7 @@ fn decode(
     bytes: Bytes,
     options: &mut WriteOptions,
 ) -> Result<body::Decoded, Status> {
-    if bytes.is_empty() && (execute::is_review(row) || context.what.is_token_request()) {
+    if bytes.is_empty() && (row.is_review() || context.what.is_token_request()) {
         return Ok(serde_json::json!({}).into());
     }
     let kind = row.subresource(&context.what.subresource).map_or_else(|| row.gvk(), |sub| sub.kind.clone());

@@ -18,7 +18,7 @@ use api::{
 
 use serde_json::Value;
 
-pub(crate) use self::write_rules::WriteRule;
+pub(crate) use self::write_rules::{Action, WriteRule};
 use crate::{
     Apis,
     strategy::{self, Selectable, StrategyRef},
@@ -132,7 +132,7 @@ pub struct Resource {
     /// The CRD's `additionalPrinterColumns`, shown by `kubectl get`.
     #[doc(hidden)]
     pub columns: Vec<Value>,
-    /// The warning returned to clients if the CRD marks this version as deprecated.
+    /// The warning returned to clients if this version is deprecated.
     pub deprecation: Option<String>,
     /// Kind-specific defaulting, validation and update behavior.
     #[doc(hidden)]
@@ -377,7 +377,7 @@ impl rows::Row {
             conversion: Conversion::Builtin,
             scale: None,
             columns: Vec::new(),
-            deprecation: None,
+            deprecation: self.deprecation.map(str::to_owned),
             strategy: StrategyRef::Builtin(strategy),
             schema: Schema::builtin_at(&GroupVersionKind::new(group, version, self.kind), served),
             rules: self.rules,

@@ -2,10 +2,11 @@
 
 use api::KubernetesVersion;
 
+use super::Action;
 use super::WriteRule::{
     self, AnnotationGeneration, AnyFinalizer, AnyLaterPrefix, ConditionalUpdate, CreateOnUpdate,
     DeletesEndpoints, FixedGeneration, Generation, Heartbeats, KeepsSystemObjects, LabelGeneration,
-    LateGeneration, NoPropagation, ParsedWhole, Registration, ReturnsDeleted, StatusKeepsLabels,
+    LateGeneration, NoPropagation, ParsedWhole, Posts, Registration, ReturnsDeleted, StatusKeepsLabels,
     StatusKeepsOwners, StatusOnly,
 };
 
@@ -21,6 +22,8 @@ pub(super) struct Row {
     pub(super) verbs: &'static [&'static str],
     pub(super) subresources: &'static [Sub],
     pub(super) rules: &'static [WriteRule],
+    /// The warning for every request, if the resource is deprecated.
+    pub(super) deprecation: Option<&'static str>,
     /// The storage group and version, if different from the served ones.
     pub(super) stored: Option<(&'static str, &'static str)>,
     /// The first Kubernetes version that serves the resource. It is hidden while an earlier version is
@@ -66,6 +69,10 @@ impl Row {
         self.verbs = verbs;
         self
     }
+    const fn deprecated(mut self, warning: &'static str) -> Self {
+        self.deprecation = Some(warning);
+        self
+    }
     const fn since(mut self, version: KubernetesVersion) -> Self {
         self.since = version;
         self
@@ -105,6 +112,7 @@ const fn row(
         verbs: ALL,
         subresources: &[],
         rules: &[],
+        deprecation: None,
         stored: None,
         since: KubernetesVersion::OLDEST,
     }
@@ -150,10 +158,16 @@ const AUTHZ: &str = "authorization.k8s.io";
 
 /// The built-in resources, in discovery priority order.
 pub(super) static ROWS: &[Row] = &[
-    namespaced("", "v1", "Binding", "bindings").verbs(CREATE),
-    cluster("", "v1", "ComponentStatus", "componentstatuses").short(&["cs"]).verbs(READ),
+    namespaced("", "v1", "Binding", "bindings").verbs(CREATE).rules(&[Posts("", Action::Bind)]),
+    cluster("", "v1", "ComponentStatus", "componentstatuses")
+        .short(&["cs"])
+        .deprecated("v1 ComponentStatus is deprecated in v1.19+")
+        .verbs(READ),
     namespaced("", "v1", "ConfigMap", "configmaps").short(&["cm"]),
-    namespaced("", "v1", "Endpoints", "endpoints").short(&["ep"]).rules(&[CreateOnUpdate]),
+    namespaced("", "v1", "Endpoints", "endpoints")
+        .short(&["ep"])
+        .deprecated("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice")
+        .rules(&[CreateOnUpdate]),
     namespaced("", "v1", "Event", "events").short(&["ev"]).rules(&[CreateOnUpdate, NoPropagation]),
     namespaced("", "v1", "LimitRange", "limitranges").short(&["limits"]).rules(&[CreateOnUpdate]),
     cluster("", "v1", "Namespace", "namespaces")
@@ -188,7 +202,13 @@ pub(super) static ROWS: &[Row] = &[
             own("resize", WRITE),
             own("status", WRITE),
         ])
-        .rules(&[Generation, ReturnsDeleted, StatusKeepsOwners]),
+        .rules(&[
+            Generation,
+            ReturnsDeleted,
+            StatusKeepsOwners,
+            Posts("binding", Action::Bind),
+            Posts("eviction", Action::Evict),
+        ]),
     namespaced("", "v1", "PodTemplate", "podtemplates").rules(&[Generation, ReturnsDeleted, AnyLaterPrefix]),
     namespaced("", "v1", "ReplicationController", "replicationcontrollers")
         .short(&["rc"])

@@ -46,6 +46,17 @@ pub(crate) enum WriteRule {
     Registration,
     /// Admission measures the size of the object, so no part of it may stay unparsed.
     ParsedWhole,
+    /// A POST to this subresource, or to the resource if the name is empty, runs an action.
+    Posts(&'static str, Action),
+}
+
+/// An operation on a pod that a client requests with a POST.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Assigns the pod to a node.
+    Bind,
+    /// Deletes the pod if its disruption budget allows it.
+    Evict,
 }
 
 impl WriteRule {
@@ -63,6 +74,20 @@ impl Resource {
     /// Whether the rule applies to this resource.
     pub(crate) fn has(&self, rule: WriteRule) -> bool {
         self.rules.contains(&rule)
+    }
+
+    /// Returns the action that a POST to this subresource runs.
+    pub(crate) fn action(&self, subresource: &str) -> Option<Action> {
+        self.rules.iter().find_map(|rule| {
+            let WriteRule::Posts(name, action) = rule else { return None };
+            (*name == subresource).then_some(*action)
+        })
+    }
+
+    /// Whether a create request evaluates a review, which changes nothing.
+    #[doc(hidden)]
+    pub fn is_review(&self) -> bool {
+        self.location.is_none() && self.action("").is_none()
     }
 
     /// Returns the warning for deleting objects with these `DeleteOptions`.

@@ -7,7 +7,7 @@ use super::{Call, binding, commit::Write, core::check_scope, eviction, metadata,
 use crate::{
     Resource,
     admission::{Operation, Warnings},
-    catalog::{WriteRule, decode},
+    catalog::{Action, WriteRule, decode},
     clock,
     contract::Written,
     limits,
@@ -19,13 +19,11 @@ use crate::{
 pub(crate) async fn create(call: Call<'_>, mut body: Value) -> Result<Written, Status> {
     let Call { core, caller, target, options } = call;
     let row = core.row_for_write(&target.scope).await?;
-    match (row.group.as_str(), row.plural.as_str(), target.subresource.as_str()) {
-        ("", "bindings", "") | ("", "pods", "binding") => {
-            return binding::bind(call, body).await;
-        }
-        ("", "pods", "eviction") => return eviction::evict(call, body).await,
-        (_, _, "") if row.location.is_some() && row.serves("create") => {}
-        _ => return Err(Status::method_not_allowed(&row.group_resource(), "create")),
+    match row.action(&target.subresource) {
+        Some(Action::Bind) => return binding::bind(call, body).await,
+        Some(Action::Evict) => return eviction::evict(call, body).await,
+        None if target.subresource.is_empty() => row.require_verb("create")?,
+        None => return Err(Status::method_not_allowed(&row.group_resource(), "create")),
     }
     check_scope(&row, &target.scope.namespace, false)?;
     if row.namespaced && target.scope.namespace.is_empty() {
