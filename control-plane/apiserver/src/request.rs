@@ -4,7 +4,7 @@
 //! Parsing follows upstream's request info resolver (k8s.io/apiserver pkg/endpoints/request).
 
 use api::{
-    GroupVersionResource,
+    GroupVersionResource, Status,
     objects::{Scope, Target},
     selector::FieldSelector,
 };
@@ -147,10 +147,17 @@ impl Attributes {
     pub fn of_many(verb: &str, scope: &Scope, field_selector: &str, label_selector: &str) -> Self {
         let target = Target::new(scope.resource.clone(), &scope.namespace, "");
         let mut what = Self::of(verb, &target);
-        what.name = selected_name(field_selector);
         what.field_selector = field_selector.to_owned();
         what.label_selector = label_selector.to_owned();
+        what.select_name();
         what
+    }
+
+    /// Takes the name from the field selector. `resourceNames` never allow deleting a collection.
+    fn select_name(&mut self) {
+        if self.verb != "deletecollection" {
+            self.name = selected_name(&self.field_selector);
+        }
     }
 }
 
@@ -261,10 +268,8 @@ fn locate(found: &mut Attributes, segments: &[String], raw: &[&str], query: &Que
     } else if parts.len() > 3 {
         return Err(BadPath);
     }
-    if watch_prefix && !found.name.is_empty() {
-        // Reject object names on the legacy `/watch/` path. Otherwise, permission to watch one object would
-        // allow watching the whole collection, or connecting to that object. Clients use a field selector to
-        // watch a single object.
+    if watch_prefix && !found.subresource.is_empty() {
+        // Permission to watch an object must not allow connecting to it.
         return Err(BadPath);
     }
     refine_verb(found, query, watch_prefix);
@@ -273,8 +278,11 @@ fn locate(found: &mut Attributes, segments: &[String], raw: &[&str], query: &Que
 
 fn refine_verb(found: &mut Attributes, query: &Query, watch_prefix: bool) {
     if watch_prefix {
+        // The selectors of a legacy path are not authorized, so they cannot grant access.
         found.verb = "watch".into();
-    } else if found.name.is_empty() && found.verb == "get" {
+        return;
+    }
+    if found.name.is_empty() && found.verb == "get" {
         found.verb = if query.flag("watch") { "watch".into() } else { "list".into() };
     } else if found.name.is_empty() && found.verb == "delete" {
         found.verb = "deletecollection".into();
@@ -282,7 +290,7 @@ fn refine_verb(found: &mut Attributes, query: &Query, watch_prefix: bool) {
     if found.name.is_empty() && matches!(found.verb.as_str(), "list" | "watch" | "deletecollection") {
         found.field_selector = query.text("fieldSelector");
         found.label_selector = query.text("labelSelector");
-        found.name = selected_name(&found.field_selector);
+        found.select_name();
     }
 }
 
@@ -291,6 +299,21 @@ fn refine_verb(found: &mut Attributes, query: &Query, watch_prefix: bool) {
 pub fn selected_name(field_selector: &str) -> String {
     let selector = FieldSelector::parse(field_selector).unwrap_or_default();
     selector.required("metadata.name").unwrap_or_default().to_owned()
+}
+
+/// Returns the field selector that confines a watch to the authorized name, if there is one.
+pub fn selector_for(name: &str, field_selector: String) -> Result<String, Status> {
+    if name.is_empty() {
+        return Ok(field_selector);
+    }
+    let selector = match field_selector.is_empty() {
+        true => format!("metadata.name={}", name.replace(',', r"\,").replace('=', r"\=")),
+        false => field_selector,
+    };
+    if selected_name(&selector) != name {
+        return Err(Status::bad_request("fieldSelector metadata.name doesn't match requested name"));
+    }
+    Ok(selector)
 }
 
 /// Whether the request is allowed without credentials.
@@ -459,13 +482,38 @@ mod tests {
             "/api/v1/namespaces/../pods",
             "/api/v1/namespaces/a/pods/x/log/y",
             "/api/v1/watch",
-            "/api/v1/watch/namespaces/a/secrets/x",
             "/api/v1/watch/namespaces/a/pods/x/exec",
             "/api/v1/watch/nodes/n/proxy/exec",
         ];
         for path in tricks {
             let read = parse(&Method::GET, path, &Query::default());
             assert_eq!(read.map(|a| a.resource), Err(BadPath), "{path}");
+        }
+    }
+
+    #[test]
+    fn only_a_list_or_a_watch_takes_its_name_from_a_selector() {
+        let named = "?fieldSelector=metadata.name%3Dx";
+        check(
+            Method::DELETE,
+            &format!("/api/v1/nodes{named}"),
+            ["deletecollection", "", "v1", "", "nodes", "", ""],
+        );
+        check(Method::GET, &format!("/api/v1/watch/nodes{named}"), ["watch", "", "v1", "", "nodes", "", ""]);
+    }
+
+    #[test]
+    fn a_watch_of_a_named_object_selects_only_that_object() {
+        check(Method::GET, "/api/v1/watch/namespaces/a", ["watch", "", "v1", "a", "namespaces", "", "a"]);
+        for (name, given, expected) in [
+            ("", "a=b", Some("a=b")),
+            ("x", "", Some("metadata.name=x")),
+            ("x,a=b", "", Some(r"metadata.name=x\,a\=b")),
+            ("x", "metadata.name=x,a=b", Some("metadata.name=x,a=b")),
+            ("x", "metadata.name=y", None),
+            ("x", "a=b", None),
+        ] {
+            assert_eq!(selector_for(name, given.into()).ok().as_deref(), expected, "{name} {given}");
         }
     }
 }

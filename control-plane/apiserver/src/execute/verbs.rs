@@ -17,7 +17,7 @@ use crate::{
     audit,
     authz::{Authorizer, escalation, upsert},
     inflight, limits,
-    request::Attributes,
+    request::{Attributes, selector_for},
     resource_metrics, token_request,
 };
 
@@ -134,6 +134,7 @@ impl Authorized<'_> {
     /// Starts a watch. With `from_now`, it starts at the current state, without initial events.
     pub async fn watch(&self, mut options: WatchOptions, from_now: bool) -> Result<WatchStream, Status> {
         let (what, requester, scope) = (self.attributes("watch"), self.request.requester, self.scope());
+        options.field_selector = selector_for(&what.name, options.field_selector)?;
         if from_now {
             let one = ListOptions {
                 limit: 1,

@@ -70,7 +70,8 @@ async fn an_object_supports_all_verbs() {
 async fn malformed_requests_get_upstream_status_codes() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    let table: [(Method, &str, &str, Vec<u8>, u16); 14] = [
+    let table: Vec<(Method, &str, &str, Vec<u8>, u16)> = vec![
+        (Method::GET, "/api/v1/watch/namespaces/default?fieldSelector=metadata.name%3Dx", "", vec![], 400),
         (Method::POST, CONFIG_MAPS, "application/json", b"{".to_vec(), 400),
         (Method::POST, CONFIG_MAPS, "application/json", b"[]".to_vec(), 400),
         (Method::POST, CONFIG_MAPS, "application/yaml", b"a: [".to_vec(), 400),
