@@ -1,21 +1,44 @@
 //! Authorization for writes that can create a missing object: server-side apply, and updates of kinds that
 //! allow create-on-update. Permission to update or patch must not be enough to create.
 
-use api::{Reason, Status, objects::Target};
+use std::sync::Arc;
+
+use api::{Status, objects::Target};
+use async_trait::async_trait;
+use registry::outbound::WriteGuard;
+use serde_json::Value;
 
 use super::Authorizer;
 use crate::{authn::Identity, request::Attributes};
 
-/// Fails unless the object exists or the requesting user may create it.
-pub async fn check(authorizer: &Authorizer, requester: &Identity, target: &Target) -> Result<(), Status> {
-    if !target.subresource.is_empty() {
-        return Ok(());
-    }
+/// Returns a guard that requires the `create` verb if the write creates the object, and then runs `next`.
+/// Checking before the write would miss an object that is deleted in between.
+pub fn guard(
+    authorizer: &Authorizer,
+    requester: &Identity,
+    target: &Target,
+    next: Option<Arc<dyn WriteGuard>>,
+) -> Arc<dyn WriteGuard> {
     let what = Attributes::of("create", target);
-    let Err(refusal) = authorizer.require(requester, &what).await else { return Ok(()) };
-    match authorizer.registry.get(target, "").await {
-        Ok(_) => Ok(()),
-        Err(status) if status.is(Reason::NotFound) => Err(refusal),
-        Err(status) => Err(status),
+    Arc::new(Guard { authorizer: authorizer.clone(), requester: requester.clone(), what, next })
+}
+
+struct Guard {
+    authorizer: Authorizer,
+    requester: Identity,
+    what: Attributes,
+    next: Option<Arc<dyn WriteGuard>>,
+}
+
+#[async_trait]
+impl WriteGuard for Guard {
+    async fn check(&self, old: Option<&Value>, new: &Value) -> Result<(), Status> {
+        if old.is_none() {
+            self.authorizer.require(&self.requester, &self.what).await?;
+        }
+        match &self.next {
+            Some(next) => next.check(old, new).await,
+            None => Ok(()),
+        }
     }
 }

@@ -187,12 +187,12 @@ impl Authorized<'_> {
         let node = self.request.requester.with_source_address(&what.resource, remote.map(|from| from.ip()));
         let (requester, target) = (node.as_ref().unwrap_or(self.request.requester), what.target());
         options.audit = audit.annotations();
-        let is_apply = matches!(write, Write::Patch(PatchBody::Apply { .. }));
-        if is_apply || verb == "update" && row.create_on_update() {
-            upsert::check(authorizer, requester, &target).await?;
-        }
         if verb != "delete" {
             options.guard = escalation::guard(authorizer, requester, &target);
+        }
+        let is_apply = matches!(write, Write::Patch(PatchBody::Apply { .. }));
+        if is_apply || verb == "update" && row.create_on_update() {
+            options.guard = Some(upsert::guard(authorizer, requester, &target, options.guard.take()));
         }
         let (caller, authenticator) = (&requester.caller, &self.executor.authenticator);
         let object: Object = match write {

@@ -337,3 +337,16 @@ async fn a_node_watches_its_pod_by_name_and_reads_the_secrets_of_its_volumes() {
     assert!(node_may(&mut admin, "get", "secrets", "default/key").await);
     assert!(!node_may(&mut admin, "get", "secrets", "other/key").await);
 }
+
+#[tokio::test]
+async fn an_update_needs_the_create_verb_only_when_it_creates() {
+    let cluster = Cluster::start().await;
+    let rules = json!([{"apiGroups": [""], "resources": ["endpoints"], "verbs": ["list", "update"]}]);
+    cluster.admin().await.grant("bob", &rules).await;
+    let mut bob = cluster.as_user("bob", &[]).await;
+    wait_for("the role to count", async || bob.get("/api/v1/endpoints").await.code == 200).await;
+    for (uid, code) in [("", 403), ("deleted", 409)] {
+        let body = json!({"metadata": {"name": "a", "uid": uid}});
+        assert_eq!(bob.put("/api/v1/namespaces/default/endpoints/a", &body).await.code, code, "{uid}");
+    }
+}

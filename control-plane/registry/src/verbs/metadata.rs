@@ -142,11 +142,19 @@ pub(super) fn check_current(row: &Resource, old: &Value, new: &Value) -> Result<
     }
     let claimed = uid(new);
     if !claimed.is_empty() && claimed != uid(old) {
-        let why =
-            format!("Precondition failed: UID in precondition: {claimed}, UID in object meta: {}", uid(old));
-        return Err(Status::conflict(&resource, name(old), &why));
+        return Err(uid_conflict(row, new, uid(old)));
     }
     Ok(())
+}
+
+/// Returns the conflict for a body whose UID is not the `stored` one. Its cause names the field.
+pub(super) fn uid_conflict(row: &Resource, body: &Value, stored: &str) -> Status {
+    let why =
+        format!("Precondition failed: UID in precondition: {}, UID in object meta: {stored}", uid(body));
+    let mut status = Status::conflict(&row.group_resource(), name(body), &why);
+    let cause = Cause::invalid("metadata.uid", &uid(body).into(), IMMUTABLE);
+    status.details.get_or_insert_default().causes.push(cause);
+    status
 }
 
 /// Copies the immutable metadata from `old`.

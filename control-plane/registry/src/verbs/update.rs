@@ -48,13 +48,16 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
         if let Some(written) = modify.run(change).await? {
             return Ok(written);
         }
-        if facet != Facet::Main || !row.create_on_update() || !meta::uid(&body).is_empty() {
+        if facet != Facet::Main || !row.create_on_update() {
             return Err(Status::not_found(&row.group_resource(), &target.name));
         }
-        if !unconditional {
-            break;
+        // The UID is a precondition that a missing object fails. The resource version is not.
+        if !meta::uid(&body).is_empty() {
+            return Err(metadata::uid_conflict(&row, &body, ""));
         }
-        match create_object(call, &row, body.clone(), warnings.clone(), false).await {
+        let mut object = body.clone();
+        take(&mut object, &["metadata", "resourceVersion"]);
+        match create_object(call, &row, object, warnings.clone(), false).await {
             // The object was created concurrently, so retry as an update.
             Err(status) if status.is(Reason::AlreadyExists) => {}
             created => return created,

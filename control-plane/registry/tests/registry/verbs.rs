@@ -353,3 +353,9 @@ async fn managed_fields_are_dropped_if_the_object_is_too_large_with_them() {
         assert!(written["data"].as_object().unwrap().len() >= 4_000);
     }
 }
+
+#[tokio::test]
+async fn an_update_that_creates_ignores_the_resource_version() {
+    let lease = json!({"metadata": {"name": "a", "resourceVersion": "1"}});
+    world().await.update("leases", lease).await.unwrap();
+}

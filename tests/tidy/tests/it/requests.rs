@@ -29,7 +29,7 @@ const STAGES: &[&[&str]] = &[
     &[".", "enter_list", "("],
     &[".", "enter_past", "("],
     &["escalation", ":", ":", "guard"],
-    &["upsert", ":", ":", "check"],
+    &["upsert", ":", ":", "guard"],
     &["token_request", ":", ":", "issue"],
 ];
 
