@@ -4,12 +4,17 @@
 //! limits as a JSON request body. In particular, the keys that `serde_json` reserves are rejected, because a
 //! `Value` expands them regardless of the format that it is deserialized from.
 
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
 use serde_json::Value;
 pub use serde_saphyr::Options;
-use serde_saphyr::{Error, NonFiniteFloatPolicy};
+use serde_saphyr::{
+    Error, NonFiniteFloatPolicy,
+    granit_parser::{Event, Parser},
+};
 
-use crate::schema::Tree;
+use crate::schema::{REPORTED_FIELDS_MAX, Tree};
 
 /// Maximum text that aliases may add to a document. Exceeds the size of the largest API object.
 const ALIASED_BYTES_MAX: usize = 4 << 20;
@@ -41,6 +46,41 @@ pub fn from_slice_with_options<'a, T: Deserialize<'a>>(yaml: &'a [u8], options: 
     // Templates often quote every value, as in `insecure_skip_verify: "true"`.
     typed.coerce_quoted_scalars = true;
     serde_saphyr::from_slice_with_options(yaml, typed)
+}
+
+/// Returns the repeated keys of a document that [`document`] has accepted, each with its line number.
+#[doc(hidden)]
+pub fn duplicate_keys(yaml: &[u8]) -> Vec<(String, usize)> {
+    let text = String::from_utf8_lossy(yaml);
+    // Each open mapping has its keys and whether a key comes next. A sequence has `None`.
+    let mut open: Vec<Option<(BTreeSet<String>, bool)>> = Vec::new();
+    let mut found = Vec::new();
+    for (event, span) in Parser::new_from_str(&text).map_while(Result::ok) {
+        let starts_node = matches!(
+            event,
+            Event::Scalar { .. }
+                | Event::Alias { .. }
+                | Event::MappingStart { .. }
+                | Event::SequenceStart { .. }
+        );
+        if starts_node && let Some(Some((keys, is_key))) = open.last_mut() {
+            if *is_key
+                && let Event::Scalar { value, .. } = &event
+                && !keys.insert(value.to_string())
+                && found.len() < REPORTED_FIELDS_MAX
+            {
+                found.push((value.to_string(), span.start.line()));
+            }
+            *is_key = !*is_key;
+        }
+        match event {
+            Event::MappingStart { .. } => open.push(Some((BTreeSet::new(), true))),
+            Event::SequenceStart { .. } => open.push(None),
+            Event::MappingEnd { .. } | Event::SequenceEnd { .. } => _ = open.pop(),
+            _ => {}
+        }
+    }
+    found
 }
 
 /// Adjusts the default budget, which lets a few hundred bytes of aliases expand to 64 MiB. Its limits of 64
@@ -106,5 +146,11 @@ mod tests {
         for empty in ["", "# comment\n"] {
             assert_eq!(from_str::<Option<Vec<String>>>(empty).unwrap(), None);
         }
+    }
+
+    #[test]
+    fn every_duplicate_key_is_found() {
+        let yaml = b"a: a\nb:\n- {a: 1, c: [c, c], c: 2}\n- a: 1\na: b\n";
+        assert_eq!(duplicate_keys(yaml), [("c".to_owned(), 3), ("a".to_owned(), 5)]);
     }
 }

@@ -3,6 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use http::HeaderMap;
+use parking_lot::Mutex;
 use registry::Registry;
 
 use crate::{authn::Identity, lifecycle::Lifecycle, query::Query, request::Attributes};
@@ -24,4 +25,6 @@ pub struct Context {
     pub headers: HeaderMap,
     /// The client's address, or `None` for in-memory requests.
     pub remote: Option<IpAddr>,
+    /// The warnings for the client, which an error response carries too.
+    pub warnings: Arc<Mutex<Vec<String>>>,
 }

@@ -1,6 +1,6 @@
 //! HTTP response construction: bodies, content types, and the only mapping from [`Status`] to HTTP.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::{Reason, Status};
 use bytes::Bytes;
@@ -134,9 +134,11 @@ fn assemble(code: u16, content_type: &'static str, body: Body) -> Response {
     response
 }
 
-/// Adds RFC 7234 `Warning` headers: code 299, no agent, quoted text.
+/// Adds RFC 7234 `Warning` headers: code 299, no agent, quoted text. Each text is sent once.
 pub fn warn(response: &mut Response, warnings: &[String]) {
     use crate::limits::{WARNING_CHARS_TRUNCATED, WARNINGS_CHARS_MAX};
+    let mut seen = BTreeSet::new();
+    let warnings: Vec<_> = warnings.iter().filter(|text| !text.is_empty() && seen.insert(*text)).collect();
     let total: usize = warnings.iter().map(|warning| warning.chars().count()).sum();
     let chars_max = if total > WARNINGS_CHARS_MAX { WARNING_CHARS_TRUNCATED } else { total };
     let mut written = 0;
@@ -172,7 +174,7 @@ mod tests {
     fn warnings_are_cut_only_if_they_are_too_long_together() {
         for (count, chars, expected) in [(1, 4096, (1, 4096)), (2, 4096, (2, 256)), (100, 64, (64, 64))] {
             let mut response = empty(200);
-            warn(&mut response, &vec!["x".repeat(chars); count]);
+            warn(&mut response, &Vec::from_iter((0..count).map(|n: usize| format!("{n:0chars$}"))));
             let headers = response.headers();
             let length = headers[header::WARNING].len() - r#"299 - """#.len();
             assert_eq!((headers.get_all(header::WARNING).iter().count(), length), expected);
@@ -202,5 +204,12 @@ mod tests {
         let unread = until(Instant::now(), permit, stream(JSON, frames));
         assert!(tokio::time::timeout(crate::limits::REQUEST_TIMEOUT, released.recv()).await.is_ok());
         assert!(unread.into_body().collect().await.is_err());
+    }
+
+    #[test]
+    fn a_warning_is_sent_once() {
+        let mut response = empty(200);
+        warn(&mut response, &["a".into(), String::new(), "a".into()]);
+        assert_eq!(response.headers().get_all(header::WARNING).iter().count(), 1);
     }
 }

@@ -148,6 +148,9 @@ pub struct WriteOptions {
     pub field_manager: String,
     /// How unknown fields are handled.
     pub field_validation: FieldValidation,
+    /// The faults of a patch that parsing hides, such as duplicate fields. They count like unknown fields.
+    #[doc(hidden)]
+    pub patch_errors: Vec<String>,
     /// Rejects the write unless the writer is still the leader (invariant C4).
     pub fence: Option<Fence>,
     /// Collects audit annotations from webhooks and policies.

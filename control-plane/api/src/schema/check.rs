@@ -44,10 +44,9 @@ pub fn cannot_be_handled(gvk: &GroupVersionKind, why: &str) -> Status {
     Status::bad_request(format!("{kind} in version {version:?} cannot be handled as a {kind}: {why}"))
 }
 
-/// Returns the strict decoding error for unknown and duplicate fields, or `None` if there are none.
-pub fn strict_error(unknown: &[Unknown], duplicates: &[String]) -> Option<String> {
-    let duplicates = duplicates.iter().map(|path| format!("duplicate field {path:?}"));
-    let all: Vec<String> = duplicates.chain(unknown.iter().map(Unknown::to_string)).collect();
+/// Returns the strict decoding error for unknown fields and `earlier` errors, or `None` if there are none.
+pub fn strict_error(unknown: &[Unknown], earlier: &[String]) -> Option<String> {
+    let all: Vec<String> = earlier.iter().cloned().chain(unknown.iter().map(Unknown::to_string)).collect();
     if all.is_empty() { None } else { Some(format!("strict decoding error: {}", all.join(", "))) }
 }
 

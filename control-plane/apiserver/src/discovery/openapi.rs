@@ -244,6 +244,7 @@ mod tests {
             query,
             headers: http::HeaderMap::new(),
             remote: None,
+            warnings: Arc::default(),
         };
         // Paused time does not advance during a blocking task, so only a request that waits can time out.
         tokio::time::pause();

@@ -160,11 +160,21 @@ pub fn unsupported() -> Status {
     )
 }
 
-/// Decodes a JSON-encoded patch, handling duplicate keys according to `validation`.
-pub fn json_patch(body: &[u8], validation: FieldValidation) -> Result<Decoded, Status> {
+/// Decodes a JSON-encoded patch. The warnings list duplicate fields, and unknown fields of operations.
+pub fn json_patch(body: &[u8]) -> Result<Decoded, Status> {
     let decoded = schema::parse_json(body)
         .map_err(|why| Status::bad_request(format!("error decoding patch: {why}")))?;
-    check_duplicates(decoded, validation)
+    let mut decoded = check_duplicates(decoded, FieldValidation::Warn)?;
+    if let Some(operations) = decoded.value.as_array() {
+        let unknown = operations.iter().enumerate().flat_map(|(at, operation)| {
+            let keys = operation.as_object().into_iter().flat_map(|fields| fields.keys());
+            keys.filter(|key| !matches!(key.as_str(), "op" | "path" | "from" | "value"))
+                .map(move |key| format!("unknown field {:?}", format!("[{at}].{key}")))
+        });
+        let all = unknown.take(schema::REPORTED_FIELDS_MAX).chain(std::mem::take(&mut decoded.warnings));
+        decoded.warnings = all.map(|error| format!("json patch {error}")).collect();
+    }
+    Ok(decoded)
 }
 
 fn check_duplicates(decoded: schema::Decoded, validation: FieldValidation) -> Result<Decoded, Status> {
@@ -209,11 +219,18 @@ fn yaml(
     };
     let duplicate = duplicate_key(&why).ok_or_else(|| invalid(&why))?;
     let value = parse_yaml(body, DuplicateKeyPolicy::LastWins).map_err(|why| invalid(&why))?;
+    let mut duplicates: Vec<String> =
+        api::yaml::duplicate_keys(body).iter().map(|(key, line)| already_set(key, line)).collect();
+    // The parser also finds equal keys that are spelled differently.
+    if duplicates.is_empty() {
+        duplicates.push(duplicate);
+    }
     match validation {
         FieldValidation::Strict => {
-            Err(Status::bad_request(format!("{refused}yaml: unmarshal errors:\n  {duplicate}")))
+            let lines = duplicates.join("\n  ");
+            Err(Status::bad_request(format!("{refused}yaml: unmarshal errors:\n  {lines}")))
         }
-        FieldValidation::Warn => Ok(Decoded { value, warnings: vec![duplicate], is_checked: false }),
+        FieldValidation::Warn => Ok(Decoded { value, warnings: duplicates, is_checked: false }),
         FieldValidation::Ignore => Ok(value.into()),
     }
 }
@@ -228,10 +245,14 @@ fn duplicate_key(why: &serde_saphyr::Error) -> Option<String> {
     match why.without_snippet() {
         serde_saphyr::Error::DuplicateMappingKey { key, location } => {
             let key = key.as_deref().unwrap_or_default();
-            Some(format!("line {}: key {key:?} already set in map", location.line()))
+            Some(already_set(key, location.line()))
         }
         _ => None,
     }
+}
+
+fn already_set(key: &str, line: impl std::fmt::Display) -> String {
+    format!("line {line}: key {key:?} already set in map")
 }
 
 fn first_line(text: &str) -> &str {

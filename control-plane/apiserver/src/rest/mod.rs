@@ -26,7 +26,7 @@ use crate::{
     context::Context,
     execute::Authorized,
     inflight::Inflight,
-    reply::{self, Reply},
+    reply::Reply,
 };
 
 /// The state that REST handlers share.
@@ -54,8 +54,9 @@ pub async fn dispatch(
         // As upstream, HEAD is not supported on resources. Clients use GET.
         return Err(Status::method_not_allowed(&row.group_resource(), "head"));
     }
+    context.warnings.lock().extend(row.deprecation.clone());
     let wanted = object::negotiate_representation(context, row)?;
-    let mut response = match context.what.verb.as_str() {
+    match context.what.verb.as_str() {
         "get" => {
             let json = authorized.get(context.query.get("resourceVersion").unwrap_or_default()).await?;
             object::respond(context, row, wanted, 200, json)
@@ -68,7 +69,5 @@ pub async fn dispatch(
             write::delete_collection(handler, authorized, context, wanted, request.into_body()).await
         }
         _ => write::write(handler, authorized, context, wanted, request.into_body()).await,
-    }?;
-    reply::warn(&mut response, row.deprecation.as_slice());
-    Ok(response)
+    }
 }

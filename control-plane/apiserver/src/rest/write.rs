@@ -1,6 +1,6 @@
 //! The REST write verbs: create, update, patch, delete and deletecollection.
 
-use api::{GroupVersionKind, Status, status::Cause};
+use api::{GroupVersionKind, Reason, Status, status::Cause};
 use bytes::Bytes;
 use registry::{FieldValidation, PatchBody, Resource, WriteOptions};
 use serde_json::Value;
@@ -10,7 +10,7 @@ use super::{Handler, body, list, negotiate::Representation, object, options};
 use crate::{
     context::Context,
     execute::{Authorized, Write},
-    reply::{self, Reply},
+    reply::Reply,
 };
 
 /// Serves a write to one object or subresource.
@@ -31,7 +31,7 @@ pub async fn write(
     };
     let mut options = options::write(&context.query, &context.headers, kind)?;
     let bytes = body::read(&handler.inflight, &context.requester, incoming).await?;
-    let (write, mut warnings) = match verb {
+    let (write, warnings) = match verb {
         "create" => {
             decode(context, row, bytes, &mut options).map(|d| (Write::Create(d.value), d.warnings))?
         }
@@ -41,16 +41,25 @@ pub async fn write(
         "patch" => {
             let media = body::media(&context.headers);
             let (media, bytes) = body::without_cbor(&media, bytes)?;
-            let (patch, warnings) = read_patch(context, row, media, &bytes, &options)?;
+            let (patch, warnings) = read_patch(context, row, media, &bytes, &mut options)?;
             (Write::Patch(patch), warnings)
         }
         _ => (Write::Delete(delete_options(context, &bytes)?), Vec::new()),
     };
-    let written = authorized.write(write, options).await?;
-    let mut response = object::respond(context, row, wanted, written.code, written.json)?;
-    warnings.extend(written.warnings);
-    reply::warn(&mut response, &warnings);
-    Ok(response)
+    context.warnings.lock().extend(warnings);
+    let written = authorized.write(write, options).await.map_err(|why| patched_uid(context, row, why))?;
+    context.warnings.lock().extend(written.warnings);
+    object::respond(context, row, wanted, written.code, written.json)
+}
+
+/// Reports a patch with another UID as invalid, as Kubernetes does. The registry treats the UID as a
+/// precondition, on which gRPC clients rely.
+fn patched_uid(context: &Context, row: &Resource, refusal: Status) -> Status {
+    let what = &context.what;
+    let is_patch = refusal.is(Reason::Conflict) && what.verb == "patch" && what.subresource != "scale";
+    let mut causes = refusal.details.iter().flat_map(|details| &details.causes);
+    let cause = causes.find(|cause| is_patch && cause.field == "metadata.uid").cloned();
+    cause.map_or(refusal, |cause| Status::invalid(&row.group, &row.kind, &what.name, vec![cause]))
 }
 
 /// Deletes all objects that match the selectors.
@@ -77,7 +86,7 @@ fn read_patch(
     row: &Resource,
     media: &str,
     bytes: &[u8],
-    options: &WriteOptions,
+    options: &mut WriteOptions,
 ) -> Result<(PatchBody, Vec<String>), Status> {
     let invalid_options = |cause| options::invalid("PatchOptions", cause);
     let force = context.query.get("force").is_some().then(|| context.query.flag("force"));
@@ -85,13 +94,15 @@ fn read_patch(
     if force.is_some() && !apply {
         return Err(invalid_options(Cause::forbidden("force", "may not be specified for non-apply patch")));
     }
-    let json = || body::json_patch(bytes, options.field_validation);
+    let mut json = |format: fn(Value) -> PatchBody| -> Result<_, Status> {
+        let decoded = body::json_patch(bytes)?;
+        options.patch_errors = decoded.warnings;
+        Ok((format(decoded.value), Vec::new()))
+    };
     Ok(match media {
-        "application/json-patch+json" => json().map(|d| (PatchBody::Json(d.value), d.warnings))?,
-        "application/merge-patch+json" => json().map(|d| (PatchBody::Merge(d.value), d.warnings))?,
-        "application/strategic-merge-patch+json" => {
-            json().map(|d| (PatchBody::Strategic(d.value), d.warnings))?
-        }
+        "application/json-patch+json" => json(PatchBody::Json)?,
+        "application/merge-patch+json" => json(PatchBody::Merge)?,
+        "application/strategic-merge-patch+json" => json(PatchBody::Strategic)?,
         "application/apply-patch+yaml" => {
             if context.query.get("fieldManager").unwrap_or_default().is_empty() {
                 return Err(invalid_options(Cause::required("fieldManager", "is required for apply patch")));
@@ -110,7 +121,7 @@ fn read_patch(
                 "the body of the request was in an unknown format - accepted media types include: \
                 application/json-patch+json, application/merge-patch+json,{strategic} application/apply-patch+yaml"
             );
-            return Err(Status::failure(api::Reason::UnsupportedMediaType, message));
+            return Err(Status::failure(Reason::UnsupportedMediaType, message));
         }
     })
 }
@@ -137,7 +148,17 @@ fn decode(
         return Ok(serde_json::json!({}).into());
     }
     let kind = row.subresource(&context.what.subresource).map_or_else(|| row.gvk(), |sub| sub.kind.clone());
-    let decoded = body::decode(&context.headers, &kind, &bytes, options.field_validation)?;
+    let decode = |validation| body::decode(&context.headers, &kind, &bytes, validation);
+    let decoded = decode(options.field_validation).map_err(|mut refusal| {
+        // If only duplicate fields made the body fail, report its unknown fields too.
+        if options.field_validation == FieldValidation::Strict
+            && let Ok(body::Decoded { mut value, is_checked: false, .. }) = decode(FieldValidation::Warn)
+            && let Ok(unknown) = row.check_body(&mut value, FieldValidation::Warn)
+        {
+            refusal.message.extend(unknown.iter().flat_map(|field| [", ", field.as_str()]));
+        }
+        refusal
+    })?;
     body::is_kind(&kind, &decoded.value)?;
     if decoded.is_checked {
         options.field_validation = FieldValidation::Ignore;

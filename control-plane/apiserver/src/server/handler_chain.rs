@@ -253,7 +253,8 @@ impl HandlerChain {
         }
         let remote = from.remote.map(|remote| remote.ip());
         let (registry, lifecycle) = (self.registry.clone(), self.lifecycle.clone());
-        let context = &Context { registry, lifecycle, requester, what, query, headers, remote };
+        let warnings = Arc::new(origin.annotations.warnings().into());
+        let context = &Context { registry, lifecycle, requester, what, query, headers, remote, warnings };
         let parsed = execute::Request {
             requester: &context.requester,
             impersonator: impersonator.as_ref(),
@@ -273,7 +274,7 @@ impl HandlerChain {
             Ok((response, Held::Open(open))) => reply::holding(response, open),
             Err(status) => format_response(context, rest::refusal(&context.headers, &status)),
         };
-        reply::warn(&mut response, &origin.annotations.warnings());
+        reply::warn(&mut response, &context.warnings.lock());
         class.add_headers(response.headers_mut());
         response
     }

@@ -426,3 +426,33 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     assert_eq!(n1.delete(&format!("{pods}/p")).await.code, 200);
     assert_eq!(n1.merge(&format!("{pods}/p"), r#"{"metadata": {"labels": {"a": "b"}}}"#).await.code, 403);
 }
+
+#[tokio::test]
+async fn strict_validation_reports_duplicate_and_unknown_fields_together() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    admin.create(CONFIG_MAPS, &config_map("a", "1")).await;
+    let path = format!("{CONFIG_MAPS}/a?fieldValidation=Strict");
+    let merge = r#"{"data": {"k": "1", "k": "2"}, "odd": 1}"#;
+    let operations = r#"[{"op": "add", "path": "/odd", "value": 1, "x": 1}]"#;
+    let yaml = "data: {k: a, k: b}\nodd: 1\nodd: 2\n";
+    for (method, media, body, code, first) in [
+        (Method::PATCH, "application/merge-patch+json", merge, 422, r#"duplicate field "data.k""#),
+        (Method::PATCH, "application/json-patch+json", operations, 422, r#"patch unknown field "[0].x""#),
+        (Method::PUT, "application/yaml", yaml, 400, "map\n  line 3: key \"odd\" already set in map"),
+    ] {
+        let response = admin.send(method, &path, media, body).await;
+        assert_eq!(response.code, code, "{media}");
+        let message = response.message();
+        assert!(message.ends_with(&format!(r#"{first}, unknown field "odd""#)), "{message}");
+    }
+}
+
+#[tokio::test]
+async fn an_error_response_carries_warnings() {
+    let cluster = Cluster::start().await;
+    let path = "/api/v1/namespaces/default/endpoints/none";
+    let response = cluster.admin().await.open(Method::GET, path, "", "").await;
+    assert_eq!(response.status(), 404);
+    assert!(response.headers()["warning"].to_str().unwrap().contains("deprecated"));
+}

@@ -11,7 +11,7 @@ use api::{
 use serde_json::Value;
 
 use super::{Resource, Schema, conversion};
-use crate::contract::FieldValidation;
+use crate::contract::{FieldValidation, WriteOptions};
 
 /// Checks a body against `kind` and its schema, and prunes unknown fields. Returns warnings.
 pub(crate) fn check(
@@ -21,7 +21,7 @@ pub(crate) fn check(
     validation: FieldValidation,
 ) -> Result<Vec<String>, Status> {
     identify(kind, body)?;
-    check_types(schema, body, validation).map_err(|why| schema::cannot_be_handled(kind, &why.message))
+    check_types(schema, body, validation, &[]).map_err(|why| schema::cannot_be_handled(kind, &why.message))
 }
 
 impl Resource {
@@ -29,7 +29,7 @@ impl Resource {
     /// fields. Returns warnings.
     #[doc(hidden)]
     pub fn check_body(&self, body: &mut Value, validation: FieldValidation) -> Result<Vec<String>, Status> {
-        check(&self.gvk(), Schema::builtin(&self.gvk()).as_ref(), body, validation)
+        check(&self.gvk(), self.schema.as_ref(), body, validation)
     }
 }
 
@@ -38,24 +38,27 @@ pub(crate) fn check_patched(
     kind: &GroupVersionKind,
     schema: Option<&Schema>,
     patched: &mut Value,
-    validation: FieldValidation,
+    options: &WriteOptions,
     refuse: impl FnOnce(TypeError) -> Status,
 ) -> Result<Vec<String>, Status> {
     identify(kind, patched)?;
-    check_types(schema, patched, validation).map_err(refuse)
+    check_types(schema, patched, options.field_validation, &options.patch_errors).map_err(refuse)
 }
 
 fn check_types(
     schema: Option<&Schema>,
     body: &mut Value,
     validation: FieldValidation,
+    earlier: &[String],
 ) -> Result<Vec<String>, TypeError> {
     let Some(schema) = schema else { return Ok(Vec::new()) };
     let unknown = schema::check(schema.table(), schema.ty, body, true)?;
     let outcome = match validation {
-        FieldValidation::Strict => schema::strict_error(&unknown, &[])
+        FieldValidation::Strict => schema::strict_error(&unknown, earlier)
             .map_or_else(|| Ok(Vec::new()), |message| Err(TypeError { restoring: message.clone(), message })),
-        FieldValidation::Warn => Ok(unknown.iter().map(ToString::to_string).collect()),
+        FieldValidation::Warn => {
+            Ok(earlier.iter().cloned().chain(unknown.iter().map(ToString::to_string)).collect())
+        }
         FieldValidation::Ignore => Ok(Vec::new()),
     };
     let is_silent = outcome.as_ref().is_ok_and(Vec::is_empty);

@@ -137,8 +137,7 @@ impl Patcher<'_> {
                 (_, Ok(patched)) => invalid_patch(patched.to_string(), &why.message),
                 (_, Err(status)) => status,
             };
-            let (schema, validation) = (self.schema.as_ref(), self.options.field_validation);
-            decode::check_patched(&self.kind, schema, &mut patched, validation, refuse)?
+            decode::check_patched(&self.kind, self.schema.as_ref(), &mut patched, self.options, refuse)?
         };
         if meta::name(&patched).is_empty() {
             let name = &self.target.name;

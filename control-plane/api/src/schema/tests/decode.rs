@@ -80,7 +80,11 @@ fn unknown_and_duplicate_fields_are_reported_by_path() {
     let unknown = check(Table::builtin(), ty, &mut decoded.value, false).expect("well typed");
     assert_eq!(decoded.value, kept, "nothing is dropped unless asked for");
     assert_eq!(
-        strict_error(&unknown, &decoded.duplicates).expect("faults"),
+        strict_error(
+            &unknown,
+            &Vec::from_iter(decoded.duplicates.iter().map(|path| format!("duplicate field {path:?}")))
+        )
+        .expect("faults"),
         "strict decoding error: duplicate field \"spec.replicas\", unknown field \"spec.foo\", \
          unknown field \"spec.template.spec.containers[0].bar\""
     );
