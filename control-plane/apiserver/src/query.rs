@@ -33,7 +33,7 @@ impl Query {
 
     /// Parses `key` as a boolean flag. As in Kubernetes, a key without a value is true.
     pub fn flag(&self, key: &str) -> bool {
-        self.get(key).is_some_and(|v| !matches!(v.to_ascii_lowercase().as_str(), "false" | "0" | "f"))
+        self.get(key).is_some_and(|v| !matches!(v.to_ascii_lowercase().as_str(), "false" | "0"))
     }
 
     /// Adds a pair.

@@ -48,6 +48,9 @@ pub async fn find(registry: &Registry, what: &Attributes) -> Result<Arc<Resource
         return Err(Status::no_such_resource());
     }
     if serves(&row, what) {
+        if what.name.contains('%') && what.field_selector.is_empty() && row.location.is_some() {
+            return Err(Status::bad_request(format!("the name {:?} may not contain '%'", what.name)));
+        }
         return Ok(row);
     }
     // A resource that is only posted to, such as `bindings`, has no paths for single objects.

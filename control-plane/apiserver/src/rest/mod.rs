@@ -48,6 +48,9 @@ pub async fn dispatch(
 ) -> Reply {
     let row = authorized.row();
     if context.what.is_connect() {
+        if context.query.get("dryRun").is_some() && context.what.subresource != "log" {
+            return Err(Status::bad_request("dryRun is not supported"));
+        }
         return connect::dispatch(&handler.nodes, authorized, context, request).await;
     }
     if request.method() == Method::HEAD {
@@ -57,6 +60,9 @@ pub async fn dispatch(
     context.warnings.lock().extend(row.deprecation.clone());
     let wanted = object::negotiate_representation(context, row)?;
     match context.what.verb.as_str() {
+        "get" if context.query.flag("export") => {
+            Err(Status::bad_request("the export parameter is no longer supported"))
+        }
         "get" => {
             let json = authorized.get(context.query.get("resourceVersion").unwrap_or_default()).await?;
             object::respond(context, row, wanted, 200, json)

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::harness::{ACCOUNTS, ANN, Cluster, DEADLINE, named, wait_for};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const MERGE: &str = "application/merge-patch+json";
 
 fn config_map(name: &str, value: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "labels": {"x": value}}, "data": {"k": value}})
@@ -85,6 +86,12 @@ async fn malformed_requests_get_upstream_status_codes() {
         (Method::GET, "/api/v1/namespaces/default/bindings", "", vec![], 405),
         (Method::PUT, CONFIG_MAPS, "application/json", b"{}".to_vec(), 405),
         (Method::POST, "/version", "", vec![], 405),
+        (Method::PATCH, "/api/v1/namespaces/default", MERGE, br#"{"metadata": {"uid": "x"}}"#.to_vec(), 422),
+        (Method::GET, "/api/v1/namespaces/default?export=true", "", vec![], 400),
+        (Method::GET, "/api/v1/namespaces/default?export=f", "", vec![], 400),
+        (Method::GET, "/api/v1/nodes/a%25b", "", vec![], 400),
+        (Method::GET, "/api/v1/nodes/none/proxy/x?dryRun=All", "", vec![], 400),
+        (Method::DELETE, "/api/v1/nodes?ignoreStoreReadErrorWithClusterBreakingPotential", "", vec![], 422),
         (Method::GET, "/api/v1/pods?limit=x", "", vec![], 400),
     ];
     for (method, path, media, body, code) in table {
@@ -437,7 +444,7 @@ async fn strict_validation_reports_duplicate_and_unknown_fields_together() {
     let operations = r#"[{"op": "add", "path": "/odd", "value": 1, "x": 1}]"#;
     let yaml = "data: {k: a, k: b}\nodd: 1\nodd: 2\n";
     for (method, media, body, code, first) in [
-        (Method::PATCH, "application/merge-patch+json", merge, 422, r#"duplicate field "data.k""#),
+        (Method::PATCH, MERGE, merge, 422, r#"duplicate field "data.k""#),
         (Method::PATCH, "application/json-patch+json", operations, 422, r#"patch unknown field "[0].x""#),
         (Method::PUT, "application/yaml", yaml, 400, "map\n  line 3: key \"odd\" already set in map"),
     ] {

@@ -3,11 +3,12 @@
 use api::{
     Reason, Status,
     objects::{Scope, Target},
+    status::Cause,
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::Value;
 
-use super::{Call, Core, delete, list};
+use super::{Call, Core, delete, list, unsafe_delete};
 use crate::{
     admission::Warnings,
     contract::{Caller, ListOptions, Listed, WriteOptions},
@@ -28,6 +29,10 @@ pub(crate) async fn delete_collection(
     let row = core.row(scope)?;
     row.require_verb("deletecollection")?;
     let parsed_options = delete::ParsedOptions::parse(&delete_options)?;
+    if delete_options[unsafe_delete::OPTION] == true {
+        let cause = Cause::invalid(unsafe_delete::OPTION, &true.into(), "is not allowed for a collection");
+        return Err(Status::invalid("meta.k8s.io", "DeleteOptions", "", vec![cause]));
+    }
     let mut write = write.clone();
     write.dry_run |= items(delete_options.get("dryRun")).any(|stage| stage == "All");
     let listed = list::list(core, scope, options).await?;
