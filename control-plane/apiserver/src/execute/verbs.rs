@@ -215,9 +215,8 @@ impl Authorized<'_> {
             Write::Patch(patch) => registry.patch(caller, &target, patch, &options).await?.into(),
             Write::Delete(body) => {
                 check_delete_options(&body)?;
-                // For compatibility with old clients, upstream returns 202 only if the deletion waits for
-                // dependents.
-                let waits = body["propagationPolicy"] == "Foreground" || body["orphanDependents"] == false;
+                // Old clients fail on 202, so only this deprecated option asks for it.
+                let waits = body["orphanDependents"] == false;
                 let deletion = registry.delete(caller, &target, body, &options).await?;
                 let warnings = deletion.warnings;
                 match deletion.deleted {

@@ -463,3 +463,13 @@ async fn an_error_response_carries_warnings() {
     assert_eq!(response.status(), 404);
     assert!(response.headers()["warning"].to_str().unwrap().contains("deprecated"));
 }
+
+#[tokio::test]
+async fn only_orphan_dependents_makes_a_pending_deletion_return_202() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    admin.create(CONFIG_MAPS, &json!({"metadata": {"name": "a", "finalizers": ["a.io/b"]}})).await;
+    for (query, code) in [("propagationPolicy=Foreground", 200), ("orphanDependents=false", 202)] {
+        assert_eq!(admin.delete(&format!("{CONFIG_MAPS}/a?{query}")).await.code, code, "{query}");
+    }
+}

@@ -9,7 +9,7 @@ use crate::{
     admission::{Operation, Warnings},
     catalog::{Action, WriteRule, decode},
     clock,
-    contract::Written,
+    contract::{Encoded, Written},
     limits,
     storage::Outcome,
     tree::{Unparsed, set, take},
@@ -129,11 +129,23 @@ pub(super) async fn create_object(
                 let message = "the server was not able to generate a unique name for the object";
                 return Err(Status::failure(Reason::AlreadyExists, message));
             }
-            Outcome::Conflict(_) => return Err(Status::already_exists(&row.group_resource(), &target.name)),
+            Outcome::Conflict(found) => {
+                let found = found.and_then(|kv| call.core.cache_on_demand(row).ok()?.object(&kv));
+                return Err(already_exists(row, &target.name, found.as_deref()));
+            }
             Outcome::SideConflict => {}
         }
     }
     Err(Status::modified(&row.group_resource(), &target.name))
+}
+
+/// Returns the error for a name that is taken. Clients look for the prefix to decide whether to wait.
+fn already_exists(row: &Resource, name: &str, found: Option<&Encoded>) -> Status {
+    let mut status = Status::already_exists(&row.group_resource(), name);
+    if found.and_then(|found| found.tree().ok()).is_some_and(|found| meta::is_terminating(&found)) {
+        status.message.insert_str(0, "object is being deleted: ");
+    }
+    status
 }
 
 /// Appends a random suffix, truncating the prefix so that the name fits in 63 characters, as upstream.

@@ -142,9 +142,9 @@ impl ParsedOptions {
             None if row.strategy.orphans_by_default() => Some(ORPHAN),
             None => None,
         };
-        let mut after: Vec<String> =
-            before.iter().filter(|f| *f != ORPHAN && *f != FOREGROUND).cloned().collect();
-        after.extend(keep.map(str::to_owned));
+        let stays = |name: &str| keep == Some(name) || name != ORPHAN && name != FOREGROUND;
+        let mut after: Vec<String> = before.iter().filter(|name| stays(name)).cloned().collect();
+        after.extend(keep.filter(|name| !has(name)).map(str::to_owned));
         (after != before).then_some(after)
     }
 }

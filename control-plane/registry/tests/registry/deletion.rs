@@ -288,3 +288,14 @@ async fn system_priority_classes_cannot_be_deleted() {
     let refused = world.registry.delete(&world.caller, &target, Value::Null, &WriteOptions::default()).await;
     assert_eq!(refused.err().map(|status| status.code), Some(403));
 }
+
+#[tokio::test]
+async fn a_terminating_object_keeps_its_name_and_the_order_of_its_finalizers() {
+    let world = world().await;
+    let object = json!({"metadata": {"name": "a", "finalizers": ["orphan", "a.io/b"]}});
+    world.create("configmaps", object.clone()).await.unwrap();
+    let marked = terminating(world.delete("configmaps", "a", Value::Null).await.unwrap());
+    assert_eq!(marked["metadata"]["finalizers"], object["metadata"]["finalizers"]);
+    let taken = world.create("configmaps", object).await.unwrap_err();
+    assert!(taken.message.starts_with("object is being deleted: "), "{taken}");
+}
