@@ -83,14 +83,11 @@ impl Write<'_> {
         &self,
         operation: Operation,
         old: Option<&Value>,
-        mut object: Value,
+        object: Value,
     ) -> Result<Mutated, Status> {
         if let Some(Err(cause)) = self.stored_schema().map(|schema| list_limits::check(&schema, old, &object))
         {
             return Err(Status::invalid(&self.row.group, &self.row.kind, display_name(&object), vec![cause]));
-        }
-        if let Some(warning) = metadata::drop_repeated_owners(&mut object, false) {
-            self.warnings.record(warning);
         }
         offload::checkpoint().await;
         let mut mutated = admission::mutate(&self.request(operation, old), object).await?;

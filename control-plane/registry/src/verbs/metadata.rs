@@ -162,9 +162,6 @@ pub(super) fn copy_immutable(old: &Value, new: &mut Value) {
     for field in SERVER_OWNED.into_iter().chain(["name", "namespace", "resourceVersion"]) {
         copy(old, new, &["metadata", field]);
     }
-    if new.at("/metadata/generateName").is_none() {
-        copy(old, new, &["metadata", "generateName"]);
-    }
 }
 
 /// Rejects an update that marks the object as deleted, or changes its grace period.

@@ -19,9 +19,10 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
     row.require_verb("update")?;
     check_scope(&row, &target.scope.namespace, true)?;
     metadata::keep_managers_reset(&row, &mut body);
-    let warnings =
+    let mut warnings =
         decode::check(&facet.kind(&row), facet.schema(&row).as_ref(), &mut body, options.field_validation)?;
     metadata::identify(&row, target, &mut body)?;
+    warnings.extend(metadata::drop_repeated_owners(&mut body, false));
     let unconditional = matches!(meta::resource_version(&body), "" | "0");
     facet.to_stored(&row, &mut body);
     if facet == Facet::Status {

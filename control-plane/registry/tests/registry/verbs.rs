@@ -359,3 +359,15 @@ async fn an_update_that_creates_ignores_the_resource_version() {
     let lease = json!({"metadata": {"name": "a", "resourceVersion": "1"}});
     world().await.update("leases", lease).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_patch_removes_generate_name_and_loses_duplicate_owners_after_admission() {
+    let world = world().await;
+    world.create("configmaps", json!({"metadata": {"name": "a", "generateName": "a-"}})).await.unwrap();
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "u"});
+    let patch = json!({"metadata": {"generateName": null, "ownerReferences": [owner, owner]}});
+    let written =
+        world.patch_as(&world.caller, &at("configmaps", "a"), PatchBody::Merge(patch)).await.unwrap();
+    assert!(written.warnings[0].contains("after mutating admission"), "{:?}", written.warnings);
+    assert!(world.get("configmaps", "a").await.unwrap()["metadata"]["generateName"].is_null());
+}
