@@ -76,10 +76,10 @@ fn single_header(headers: &HeaderMap, name: &'static str) -> Result<Option<Strin
     text(name, value).map(Some)
 }
 
-/// Decodes a non-empty header value. Accepts any UTF-8, as Go does, not just visible ASCII.
+/// Decodes a header value. Accepts any UTF-8, as Go does, not just visible ASCII.
 fn text(name: &str, value: &HeaderValue) -> Result<String, Status> {
     match std::str::from_utf8(value.as_bytes()) {
-        Ok("") => Err(Status::bad_request(format!("the header {name} is empty"))),
+        Ok("") if name == USER => Err(Status::bad_request(format!("the header {name} is empty"))),
         Ok(text) => Ok(text.to_owned()),
         Err(_) => Err(Status::bad_request(format!("the header {name} is not UTF-8"))),
     }
@@ -123,7 +123,7 @@ fn with_implied_groups(mut impersonated: Identity) -> Identity {
         }
         return impersonated;
     }
-    if !impersonated.is_in(AUTHENTICATED) {
+    if !impersonated.is_in(AUTHENTICATED) && !impersonated.is_in(UNAUTHENTICATED) {
         impersonated.caller.groups.push(AUTHENTICATED.into());
     }
     impersonated
@@ -174,5 +174,15 @@ mod tests {
         for lines in refused {
             assert_eq!(read(lines), Err(400), "{lines:?}");
         }
+    }
+
+    #[test]
+    fn an_unauthenticated_user_is_not_also_authenticated() {
+        let mut headers = HeaderMap::new();
+        for (name, value) in [(USER, "lea"), (GROUP, UNAUTHENTICATED), ("impersonate-extra-a", "")] {
+            headers.insert(name, HeaderValue::from_static(value));
+        }
+        let wanted = parse_headers(&headers).unwrap().unwrap();
+        assert_eq!(with_implied_groups(wanted).caller.groups, [UNAUTHENTICATED]);
     }
 }
