@@ -15,7 +15,7 @@ use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
 
-use crate::{lifecycle::Lifecycle, limits, reply::BoxError};
+use crate::{lifecycle::Lifecycle, limits, reply::BoxError, request::Attributes};
 
 tokio::task_local! {
     /// The deadline of the request that the current task is executing.
@@ -28,6 +28,13 @@ pub fn within_request(timeout: Duration) -> Duration {
         return timeout;
     };
     timeout.min(Duration::from_secs(left.as_secs() + u64::from(left.subsec_nanos() > 0)))
+}
+
+/// Returns the deadline of a REST request that has left its queue. It is earlier for a write to one object.
+pub fn after_queue(what: &Attributes, deadline: Instant) -> Instant {
+    let is_write =
+        what.is_resource() && matches!(what.verb.as_str(), "create" | "update" | "patch" | "delete");
+    if is_write { deadline.min(Instant::now() + limits::WRITE_TIMEOUT) } else { deadline }
 }
 
 /// Returns the request timeout for a `timeout` query parameter. A client can shorten the server's limit but
@@ -204,5 +211,14 @@ mod tests {
         assert!(body.frame().await.unwrap().is_err());
         drop(body);
         assert_eq!(Arc::strong_count(&permit), 1);
+    }
+
+    #[test]
+    fn a_write_to_one_object_has_an_earlier_deadline() {
+        let deadline = Instant::now() + limits::REQUEST_TIMEOUT;
+        for (verb, is_earlier) in [("patch", true), ("deletecollection", false)] {
+            let what = Attributes { verb: verb.into(), resource: "pods".into(), ..Attributes::default() };
+            assert_eq!(after_queue(&what, deadline) < deadline, is_earlier, "{verb}");
+        }
     }
 }

@@ -117,6 +117,9 @@ pub const WATCH_BATCH_EVENTS: usize = 64;
 /// Timeout for requests that are not long-running, as upstream.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Timeout for a REST write to one object, as upstream.
+pub const WRITE_TIMEOUT: Duration = Duration::from_secs(34);
+
 /// Timeout for reading request headers, as upstream.
 pub const HEADER_TIMEOUT: Duration = Duration::from_secs(32);
 

@@ -209,6 +209,7 @@ impl Executor {
                 let entered = entering.instrument(traces::stage("priority and fairness")).await;
                 seats = entered.inspect_err(|_| _ = self.metrics.rejected.inc())?;
             }
+            let deadline = if query.is_some() { deadline::after_queue(what, deadline) } else { deadline };
             let authorization = async {
                 if is_public {
                     return Ok((Route::Path { past: None, is_current: true }, None));
