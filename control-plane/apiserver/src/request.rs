@@ -316,6 +316,13 @@ pub fn selector_for(name: &str, field_selector: String) -> Result<String, Status
     Ok(selector)
 }
 
+/// Gives an HTTP/2 request the `Host` header that it would have in HTTP/1.1.
+pub fn fill_host<B>(request: &mut http::Request<B>) {
+    if let Some(Ok(host)) = request.uri().authority().map(|host| http::HeaderValue::from_str(host.as_str())) {
+        request.headers_mut().entry(http::header::HOST).or_insert(host);
+    }
+}
+
 /// Whether the request is allowed without credentials.
 pub fn is_open_to_all(what: &Attributes) -> bool {
     let path = what.path.trim_end_matches('/');
@@ -515,5 +522,12 @@ mod tests {
         ] {
             assert_eq!(selector_for(name, given.into()).ok().as_deref(), expected, "{name} {given}");
         }
+    }
+
+    #[test]
+    fn the_authority_becomes_the_host_header() {
+        let mut request = http::Request::get("https://a:6443/api").body(()).unwrap();
+        fill_host(&mut request);
+        assert_eq!(request.headers()["host"], "a:6443");
     }
 }

@@ -12,7 +12,7 @@ use super::{digest, respond_with_etag};
 use crate::{
     aggregation::{self, Aggregator},
     context::Context,
-    reply::{Reply, Response},
+    reply::{self, Reply, Response},
     rest::negotiate,
 };
 
@@ -21,11 +21,12 @@ pub fn or(aggregator: &Aggregator, context: &Context, plain: fn(&Context) -> Res
     for range in negotiate::parse_accept(&context.headers) {
         let aggregated = range.parameter("as") == "APIGroupDiscoveryList"
             && range.parameter("g") == "apidiscovery.k8s.io"
-            && matches!(range.media.as_str(), "application/json" | "*/*");
+            && matches!(range.media.as_str(), "application/json" | reply::YAML | "application/*" | "*/*");
+        let is_yaml = range.media == reply::YAML;
         if aggregated {
             match range.parameter("v") {
-                "v2" => return Ok(document(aggregator, context, core, "v2")),
-                "v2beta1" => return Ok(document(aggregator, context, core, "v2beta1")),
+                "v2" => return Ok(document(aggregator, context, core, "v2", is_yaml)),
+                "v2beta1" if !is_yaml => return Ok(document(aggregator, context, core, "v2beta1", false)),
                 _ => {}
             }
         } else if range.parameters.is_empty()
@@ -40,7 +41,13 @@ pub fn or(aggregator: &Aggregator, context: &Context, plain: fn(&Context) -> Res
     Ok(plain(context))
 }
 
-fn document(aggregator: &Aggregator, context: &Context, core: bool, version: &'static str) -> Response {
+fn document(
+    aggregator: &Aggregator,
+    context: &Context,
+    core: bool,
+    version: &'static str,
+    is_yaml: bool,
+) -> Response {
     let catalog = context.registry.catalog();
     let groups = match core {
         true => vec![(String::new(), vec!["v1".to_owned()])],
@@ -61,8 +68,13 @@ fn document(aggregator: &Aggregator, context: &Context, core: bool, version: &'s
     };
     let mut body = serde_json::to_vec(&list).expect("the discovery document always serializes");
     body.push(b'\n');
+    if is_yaml {
+        let list: Value = api::json::trusted::from_slice(&body).expect("the document is JSON");
+        body = serde_saphyr::to_string(&api::json::Canonical(&list)).expect("JSON is also YAML").into_bytes();
+    }
     let tag = digest(&body);
     let content_type = match version {
+        _ if is_yaml => "application/yaml;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
         "v2" => "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
         _ => "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList",
     };

@@ -142,7 +142,14 @@ impl Rows {
     /// Builds a table with a single row.
     pub(super) fn table(&self, object: &[u8], with_columns: bool) -> Result<Value, Status> {
         let object: Value = api::json::trusted::from_slice(object).map_err(Status::internal)?;
-        let row = self.printer.row(&object, self.include, self.meta_version, Timestamp::now());
+        // The annotation that ends the initial events must reach the client.
+        let ends_list = object["metadata"]["annotations"]["k8s.io/initial-events-end"] == "true";
+        let include = if ends_list && self.include == IncludeObject::None {
+            IncludeObject::Metadata
+        } else {
+            self.include
+        };
+        let row = self.printer.row(&object, include, self.meta_version, Timestamp::now());
         let version = object.pointer("/metadata/resourceVersion").cloned().unwrap_or_default();
         let metadata = json!({"resourceVersion": version});
         Ok(self.printer.table(vec![row], metadata, self.meta_version, with_columns))

@@ -58,10 +58,12 @@ pub async fn watch(
         let protocol =
             websocket::offered_subprotocols(&context.headers).into_iter().next().unwrap_or_default();
         let is_text = wanted.encoding == Encoding::Json;
+        // A message has its own length, so it omits the prefix of a protobuf frame.
+        let length_bytes = if wanted.encoding == Encoding::Protobuf { size_of::<u32>() } else { 0 };
         let messages = events.take_until(end).map(move |event| {
             let mut frame = BytesMut::new();
             writer.event(&mut frame, event);
-            websocket::message(frame.freeze(), is_text)
+            websocket::message(frame.freeze().slice(length_bytes..), is_text)
         });
         return websocket::send(context, request, &protocol, messages);
     }
@@ -84,8 +86,8 @@ fn lifetime(context: &Context) -> Result<Duration, Status> {
         let wrong =
             || Status::bad_request(format!("strconv.ParseInt: parsing {requested:?}: invalid syntax"));
         let seconds: i64 = requested.parse().map_err(|_| wrong())?;
-        if let Some(seconds) = u64::try_from(seconds).ok().filter(|s| *s > 0) {
-            return Ok(Duration::from_secs(seconds));
+        if seconds != 0 {
+            return Ok(Duration::from_secs(u64::try_from(seconds).unwrap_or(0)));
         }
     }
     let spread = uuid::Uuid::new_v4().as_u128() % u128::from(limits::WATCH_TIMEOUT_S);

@@ -156,6 +156,9 @@ impl HandlerChain {
     /// Handles one request. Errors and panics are converted to responses.
     pub(super) async fn handle(&self, from: &Connection, mut request: Request<RequestBody>) -> Response {
         let is_head = request.method() == Method::HEAD;
+        if !is_grpc(request.headers()) {
+            request::fill_host(&mut request);
+        }
         // Set the audit ID on the request, so that the audit entry and proxied backends see it.
         let id = audit::id_of(request.headers());
         request.headers_mut().insert(audit::AUDIT_ID, id.clone());
@@ -184,7 +187,7 @@ impl HandlerChain {
         let is_grpc = is_grpc(&headers);
         let refused = |sender: &Identity, status: &Status| {
             self.executor.audit_refusal(sender, &what, &origin, status);
-            if is_grpc { grpc::refusal(status) } else { reply::status(status) }
+            if is_grpc { grpc::refusal(status) } else { rest::refusal(&headers, status) }
         };
         if self.lifecycle.closed.is_cancelled() {
             return not_ready(from, &request, &what, is_grpc, STOPPED);

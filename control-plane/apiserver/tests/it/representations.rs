@@ -264,6 +264,37 @@ async fn a_watch_streams_over_a_websocket() {
     let Message::Text(event) = next(&mut watch).await else { panic!("JSON is text") };
     let event: Value = serde_json::from_str(&event).unwrap();
     assert_eq!((&event["type"], &event["object"]["metadata"]["name"]), (&json!("ADDED"), &json!("a")));
+
+    let mut watch = socket(admin.upgrading().with("accept", protobuf::MEDIA_TYPE), &path).await;
+    assert!(next(&mut watch).await.into_data().starts_with(b"\x0a\x05ADDED"), "no length prefix");
+}
+
+#[tokio::test]
+async fn a_table_watch_without_objects_still_marks_the_end_of_its_initial_events() {
+    let cluster = Cluster::start().await;
+    let client =
+        cluster.admin().await.upgrading().with("accept", "application/json;as=Table;v=v1;g=meta.k8s.io");
+    let path = "/api/v1/watch/nodes/none?allowWatchBookmarks=true&includeObject=None";
+    let event = next(&mut socket(client, path).await).await;
+    assert!(event.to_text().unwrap().contains("k8s.io/initial-events-end"), "{event}");
+}
+
+#[tokio::test]
+async fn a_watch_with_a_negative_timeout_ends_at_once() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let watch = admin.get("/api/v1/nodes?watch=true&timeoutSeconds=-1");
+    assert_eq!(tokio::time::timeout(DEADLINE, watch).await.expect("in time").code, 200);
+}
+
+#[tokio::test]
+async fn a_refusal_has_the_requested_encoding_and_cannot_be_sniffed() {
+    let cluster = Cluster::start().await;
+    let bob = cluster.as_user("bob", &[]).await;
+    let mut bob = bob.with("accept", "application/yaml").with("impersonate-user", "ann");
+    let response = bob.open(Method::GET, "/api", "", "").await;
+    assert_eq!(response.headers()["content-type"], "application/yaml");
+    assert_eq!(response.headers()["x-content-type-options"], "nosniff");
 }
 
 #[tokio::test]
@@ -318,4 +349,7 @@ async fn discovery_is_available_as_yaml() {
         let response = client.get(path).await;
         assert!(String::from_utf8_lossy(&response.body).contains("kind: API"), "{path}");
     }
+    let accept = "application/yaml;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+    let response = cluster.admin().await.with("accept", accept).get("/apis").await;
+    assert!(String::from_utf8_lossy(&response.body).contains("kind: APIGroupDiscoveryList"));
 }
