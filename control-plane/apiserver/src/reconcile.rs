@@ -10,11 +10,11 @@ use futures::{StreamExt as _, stream};
 use registry::{Caller, ListOptions, Registry, WatchOptions, WriteOptions};
 use serde_json::Value;
 
-use crate::{authn::Identity, authn::MASTERS, limits};
+use crate::limits;
 
 /// Returns the user for the server's own writes.
 pub fn caller() -> Caller {
-    Identity::new("system:apiserver", &[MASTERS]).caller
+    Caller::server()
 }
 
 /// Returns write options with this field manager.

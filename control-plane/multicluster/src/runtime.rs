@@ -30,6 +30,9 @@ pub trait Server: Send + Sync + 'static {
     /// Connects to this cluster's API as the given user and groups.
     fn connect(&self, user: &str, groups: &[String]) -> Arc<dyn Objects>;
 
+    /// Returns a connection to this cluster's API with the API server's own identity.
+    fn connect_as_server(&self) -> Arc<dyn Objects>;
+
     /// Returns a future that runs each plugin under its own identity until `stop` is canceled. See
     /// [`client::Supervisor::prepare`].
     fn supervise(
@@ -54,7 +57,7 @@ pub trait Server: Send + Sync + 'static {
 /// server.
 #[boxed]
 pub async fn run(server: Arc<dyn Server>, parts: Vec<Arc<dyn Part>>, shutdown: CancellationToken) {
-    let objects = server.connect("system:apiserver", &["system:masters".to_owned()]);
+    let objects = server.connect_as_server();
     let informers = Informers::new(objects.clone(), shutdown.clone());
     let secret = informers.select(crate::by_name(membership::NAMESPACE, membership::NAME));
     let runtime = Runtime { server, parts, administrator: Client::new(objects), secret };

@@ -264,11 +264,7 @@ fn lease_name(server: &str) -> String {
 
 /// Returns the identity for the server's own writes, which bypass authorization.
 pub fn server_identity() -> Caller {
-    Caller {
-        user: "system:apiserver".to_owned(),
-        groups: vec!["system:masters".to_owned()],
-        ..Caller::default()
-    }
+    Caller::server()
 }
 
 pub(crate) fn write_options() -> WriteOptions {

@@ -22,6 +22,9 @@ pub struct Caller {
     pub extra: BTreeMap<String, Vec<String>>,
     /// The impersonating user, or empty. Recorded with writes, but not used for authorization.
     pub impersonator: String,
+    /// Whether the API server itself makes the request, which then skips admission webhooks, policies and
+    /// registered plugins. No credential sets this, not even one for the user `system:apiserver`.
+    pub is_server: bool,
 }
 
 impl Caller {
@@ -32,13 +35,9 @@ impl Caller {
     }
 
     /// The API server's own identity, `system:apiserver`.
-    pub(crate) fn server() -> Self {
-        Self::new("system:apiserver", &["system:masters", "system:authenticated"])
-    }
-
-    /// Whether the caller is the API server itself.
-    pub(crate) fn is_server(&self) -> bool {
-        self.user == "system:apiserver" && self.groups.iter().any(|group| group == "system:masters")
+    #[doc(hidden)]
+    pub fn server() -> Self {
+        Self { is_server: true, ..Self::new("system:apiserver", &["system:masters", "system:authenticated"]) }
     }
 }
 

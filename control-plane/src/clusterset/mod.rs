@@ -46,6 +46,10 @@ impl multicluster::Server for Server {
         Arc::new(Remote::from_channel(self.api.local_channel(caller)))
     }
 
+    fn connect_as_server(&self) -> Arc<dyn Objects> {
+        Arc::new(Remote::from_channel(self.api.local_channel(Caller::server())))
+    }
+
     fn supervise(
         &self,
         plugins: Vec<Arc<dyn Plugin>>,

@@ -212,7 +212,7 @@ impl Entry {
             return Ok(false);
         }
         let handles = catch_unwind(AssertUnwindSafe(|| self.plugin.handles(request)));
-        let is_exempt = || !self.is_built_in && request.caller.is_server();
+        let is_exempt = || !self.is_built_in && request.caller.is_server;
         match handles {
             Ok(handles) => Ok(handles && !is_exempt()),
             Err(_) if is_exempt() => Ok(false),

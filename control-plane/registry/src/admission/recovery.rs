@@ -14,7 +14,7 @@ use crate::Caller;
 pub(super) fn is_exempt(request: &Request<'_>) -> bool {
     let user = request.user();
     let is_state = request.is_for("coordination.k8s.io", "leases") || request.is_for("", "configmaps");
-    user.is_server()
+    user.is_server
         || request.subresource() == "token" && fills_token_secrets(user)
         || match request.namespace() {
             "kube-system" | "kube-node-lease" => {

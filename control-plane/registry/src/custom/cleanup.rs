@@ -24,11 +24,6 @@ use crate::{
 
 const TERMINATING: &str = "Terminating";
 
-/// The identity used for the server's own writes.
-fn server_identity() -> Caller {
-    Caller::new("system:apiserver", &["system:masters"])
-}
-
 /// Updates the status or finalizers of a CRD, if it still exists.
 pub(super) async fn change(
     core: &Core,
@@ -37,7 +32,7 @@ pub(super) async fn change(
 ) -> Result<(), Status> {
     let target = Target::new(GroupVersionResource::new(GROUP, "v1", PLURAL), "", name).subresource("status");
     let options = WriteOptions { field_manager: "kube-apiserver".into(), ..WriteOptions::default() };
-    core.rewrite_status(&server_identity(), &target, &options, change).await
+    core.rewrite_status(&Caller::server(), &target, &options, change).await
 }
 
 /// Deletes all custom resources, waits for their removal, and removes the CRD's finalizer. Failures are
@@ -94,7 +89,7 @@ pub(super) async fn run(core: &Arc<Core>, definition: &Value, row: Option<&Arc<R
 /// Issues a delete for every object, and returns how many existed.
 async fn delete_all(core: &Core, row: &Resource) -> Result<usize, Status> {
     let scope = Scope { resource: row.gvr(), namespace: String::new() };
-    let (caller, list, write) = (server_identity(), ListOptions::default(), WriteOptions::default());
+    let (caller, list, write) = (Caller::server(), ListOptions::default(), WriteOptions::default());
     let found =
         verbs::delete_collection::delete_collection(core, &caller, &scope, &list, Value::Null, &write);
     let (deleted, _warnings) = found.await?;

@@ -165,8 +165,9 @@ async fn spend_budget(call: Call<'_>, namespace: &str, pod: &Value) -> Result<bo
         }
     };
     let target = Target::new(resource, namespace, name).subresource("status");
-    // The user needs no permission for the budget, so admission must not see the user either.
-    let server = Caller::server();
+    // The user needs no permission for the budget, so admission must not see the user either. Webhooks
+    // and policies still apply.
+    let server = Caller { is_server: false, ..Caller::server() };
     let modify = Call { caller: &server, target: &target, ..call }.modify(&row, Facet::Status);
     let pod_name = meta::name(pod).to_owned();
     modify

@@ -116,6 +116,15 @@ async fn an_eviction_spends_the_disruption_budget() {
         world.create_at(&at("pods", "a").subresource("eviction"), forced).await.unwrap_err().code,
         422
     );
+    let rule = json!({"apiGroups": ["policy"], "apiVersions": ["v1"], "operations": ["UPDATE"],
+        "resources": ["poddisruptionbudgets/status"]});
+    let spec = json!({"matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "false", "messageExpression": "request.userInfo.username"}]});
+    crate::policies::bind(&world, "validating", "p", spec, json!({"validationActions": ["Deny"]})).await;
+    let refused = evict("a").await.unwrap_err();
+    assert!(refused.message.ends_with("denied request: system:apiserver"), "{refused}");
+    world.delete("validatingadmissionpolicybindings", "p", json!({})).await.unwrap();
+    world.get("validatingadmissionpolicybindings", "p").await.unwrap_err();
     evict("a").await.unwrap();
     let spent = world.get("poddisruptionbudgets", "pdb").await.unwrap();
     assert_eq!(spent["status"]["conditions"][0]["reason"], "InsufficientPods");

@@ -243,7 +243,7 @@ async fn an_eviction_spends_the_budget_as_the_server() {
     configure(&world, "validating", "a", json!([webhook("v", &["poddisruptionbudgets/status"], json!({}))]))
         .await;
     world.create_at(&at("pods", "p").subresource("eviction"), json!({})).await.unwrap();
-    assert!(fake.requests().is_empty(), "the server's own writes skip webhooks");
+    assert_eq!(fake.requests()[0]["userInfo"]["username"], "system:apiserver");
     let budget = world.get("poddisruptionbudgets", "b").await.unwrap();
     assert_eq!(budget["status"]["disruptionsAllowed"], 0);
 }
@@ -434,8 +434,9 @@ async fn a_webhook_does_not_block_recovery() {
         let master = |name| Caller::new(name, &["system:masters"]);
         let scheduler = Caller::new("system:kube-scheduler", &[]);
         for (caller, plural, namespace, name, is_allowed) in [
-            (master("system:apiserver"), "namespaces", "", "kube-system", true),
-            (master("system:apiserver"), "namespaces", "", "kube-node-lease", true),
+            (master("system:apiserver"), "namespaces", "", "impostor", false),
+            (Caller::server(), "namespaces", "", "kube-system", true),
+            (Caller::server(), "namespaces", "", "kube-node-lease", true),
             (master("kontiki-admin"), "secrets", "kube-system", "bootstrap-token-a", true),
             (master("kontiki-admin"), "secrets", "d", "a", false),
             (master("alice"), "secrets", "kube-system", "bootstrap-token-b", false),

@@ -13,10 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Claims, Kubernetes, Reference};
-use crate::{
-    authn::{MASTERS, digest},
-    limits,
-};
+use crate::{authn::digest, limits};
 
 /// The issuer of legacy tokens, identical in every cluster.
 pub(super) const ISSUER: &str = "kubernetes/serviceaccount";
@@ -102,8 +99,7 @@ pub async fn record_use(registry: &Registry, claims: &Claims) {
     if stored.is_none_or(|stored| stored.labels.iter().any(|(key, day)| key == LAST_USED && *day >= today)) {
         return;
     }
-    let server =
-        Caller { user: "system:apiserver".into(), groups: vec![MASTERS.into()], ..Caller::default() };
+    let server = Caller::server();
     let options = WriteOptions { field_manager: "kontiki".into(), ..WriteOptions::default() };
     let patch = PatchBody::Merge(json!({"metadata": {"labels": {LAST_USED: today}}}));
     let written = registry.patch(&server, &target, patch, &options);
