@@ -261,6 +261,9 @@ pub(crate) async fn validate(request: &Request<'_>, mutated: Mutated) -> Result<
     let Mutated { object, is_admitted, is_validated, unparsed } = mutated;
     if !is_admitted {
         assert!(is_validated, "C1: an object is validated between mutating and validating admission");
+        if request.row.group == webhooks::GROUP {
+            Box::pin(policies::authorize_parameters(request, &object)).await?;
+        }
         request.options.admission.validate(request, &object).await?;
         protected::check(request, Some(&object))?;
     }

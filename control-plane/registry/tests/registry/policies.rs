@@ -1,10 +1,15 @@
 //! CEL admission policies: matching, validation, warnings and mutation.
 
+use std::sync::Arc;
+
 use api::Reason;
 use registry::Caller;
 use serde_json::{Value, json};
 
-use crate::support::{World, at, config_map, pod, world};
+use crate::{
+    protected::ByName,
+    support::{World, at, config_map, deployment, pod, world},
+};
 
 /// The default match constraints for these tests.
 fn config_maps() -> Value {
@@ -275,4 +280,34 @@ async fn policies_apply_to_the_legacy_bindings_resource() {
         (&bound["spec"]["nodeName"], &bound["metadata"]["labels"]["seen"]),
         (&json!("n1"), &json!("yes"))
     );
+}
+
+#[tokio::test]
+async fn the_author_of_a_policy_or_binding_must_be_able_to_read_its_parameters() {
+    let mut world = world().await;
+    world.registry.set_authorization(Arc::new(ByName));
+    let policy = json!({"matchConstraints": config_maps(), "validations": [{"expression": "true"}],
+        "paramKind": {"apiVersion": "v1", "kind": "Secret"}});
+    let binding = |policy: &str, mut reference: Value| {
+        reference["parameterNotFoundAction"] = "Allow".into();
+        json!({"policyName": policy, "validationActions": ["Deny"], "paramRef": reference})
+    };
+    let (policies, bindings) = ("validatingadmissionpolicies", "validatingadmissionpolicybindings");
+    for (plural, name, spec, permission) in [
+        (policies, "p", policy, "get secrets/ */*"),
+        (bindings, "a", binding("p", json!({"namespace": "d", "name": "s"})), "get secrets/ d/s"),
+        (bindings, "b", binding("p", json!({"selector": {}})), "list secrets/ /"),
+        (bindings, "c", binding("later", json!({"name": "s"})), "get */ /s"),
+    ] {
+        let object = json!({"metadata": {"name": name}, "spec": spec});
+        world.caller = Caller::new("nobody", &[]);
+        let refused = world.create(plural, object.clone()).await.unwrap_err();
+        assert!(refused.code == 422 && refused.message.contains("permission"), "{refused}");
+        world.caller = Caller::new(permission, &[]);
+        world.create(plural, object).await.unwrap();
+    }
+    world.caller = Caller::new("nobody", &[]);
+    world.merge(&at(bindings, "a"), json!({"metadata": {"labels": {"a": "b"}}})).await.unwrap();
+    world.merge(&at(bindings, "a"), json!({"spec": {"policyName": "other"}})).await.unwrap_err();
+    world.merge(&at(policies, "p"), json!({"spec": {"paramKind": {"kind": "Pod"}}})).await.unwrap_err();
 }

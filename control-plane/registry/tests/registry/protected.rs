@@ -18,7 +18,7 @@ const EPOCH: &str = "volumes.kontiki.io/epoch";
 const BACKUPS: &str = "system:kontiki:plugin:volume-backups";
 
 /// Grants each user the one permission that the user name spells.
-struct ByName;
+pub struct ByName;
 
 impl Authorization for ByName {
     fn decide(&self, caller: &Caller, check: &Check<'_>, verb: &str) -> Decision {

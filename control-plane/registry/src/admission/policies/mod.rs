@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 pub(super) use compiled::{Kind, Policies, Policy};
+pub(super) use params::authorize_parameters;
 pub(super) use validating::validate;
 
 use self::{

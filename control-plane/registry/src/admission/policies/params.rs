@@ -1,10 +1,53 @@
-//! Resolves the parameter objects referenced by a policy binding.
+//! Resolves the parameter objects referenced by a policy binding, and authorizes those references.
 
-use api::{Status, selector::LabelSelector};
+use api::{GroupVersionKind, GroupVersionResource, Status, selector::LabelSelector, status::Cause};
 use serde_json::Value;
 
-use super::compiled::{Binding, Policy};
+use super::{
+    GROUP,
+    compiled::{Binding, Kind, Policy},
+};
 use crate::{admission::Request, strategy::rules::text};
+
+/// Checks that the author of a policy or binding may read the parameters that it newly references. A policy
+/// can reveal them in messages and mutations.
+pub(in crate::admission) async fn authorize_parameters(
+    request: &Request<'_>,
+    object: &Value,
+) -> Result<(), Status> {
+    let mut kinds = [Kind::Mutating, Kind::Validating].into_iter().map(Kind::resources);
+    let Some([policies, _]) = kinds.find(|pair| pair.iter().any(|name| request.is_for(GROUP, name))) else {
+        return Ok(());
+    };
+    let is_policy = request.is_for(GROUP, policies);
+    let field = if is_policy { "paramKind" } else { "paramRef" };
+    let spec = &object["spec"];
+    let is_same = |old: &Value| [field, "policyName"].iter().all(|key| old["spec"][key] == spec[key]);
+    let reference = &spec[field];
+    if !reference.is_object() || request.old_object().is_some_and(is_same) {
+        return Ok(());
+    }
+    let (verb, namespace, name, kind) = if is_policy {
+        ("get", "*", "*", reference.clone())
+    } else {
+        let policies = GroupVersionResource::new(GROUP, "v1", policies);
+        let policy = request.get(&policies, "", text(spec, "/policyName")).await?.unwrap_or_default();
+        let name = text(reference, "/name");
+        let verb = if name.is_empty() { "list" } else { "get" };
+        (verb, text(reference, "/namespace"), name, policy["spec"]["paramKind"].clone())
+    };
+    // A policy or kind that does not exist yet could later stand for any resource.
+    let parsed = GroupVersionKind::from_api_version(text(&kind, "/apiVersion"), text(&kind, "/kind"));
+    let group = if kind.is_object() { parsed.group.as_str() } else { "*" };
+    let resource = request.resource_of(&parsed).map_or_else(|| "*".to_owned(), |row| row.gvr().resource);
+    if request.is_allowed(verb, group, &resource, namespace, name) {
+        return Ok(());
+    }
+    let user = &request.user().user;
+    let why = format!("user {user:?} needs {verb:?} permission on {resource:?} in the API group {group:?}");
+    let cause = Cause::forbidden(format!("spec.{field}"), &why);
+    Err(Status::invalid(GROUP, &request.resource().kind, request.name(), vec![cause]))
+}
 
 /// Returns the parameter objects. The policy is evaluated once for each of them. If the policy takes no
 /// parameters, the result is a single null value.
