@@ -60,7 +60,7 @@ impl Reason {
 }
 
 /// Machine-readable type of a cause. The names match upstream's `CauseType`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the variants are upstream's self-explanatory names")]
 #[non_exhaustive]
 pub enum CauseType {
@@ -83,13 +83,17 @@ pub enum CauseType {
     UnsupportedPlatform,
     /// Kontiki extension: the request came from a node that has left the cluster.
     NodeDeparted,
+    /// The cause has no type, as in a policy's denial, or a type that a webhook defines.
+    #[default]
+    #[serde(rename = "", other)]
+    Unspecified,
 }
 
 /// One cause of a failure: which field, and what is wrong with it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Cause {
     /// The type of error.
-    #[serde(rename = "reason")]
+    #[serde(default, rename = "reason")]
     pub kind: CauseType,
     /// A human-readable description.
     #[serde(default)]

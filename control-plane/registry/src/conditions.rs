@@ -1,4 +1,6 @@
 //! `matchConditions`: CEL expressions that must all be true for a webhook or policy to apply to a request.
+//!
+//! Also declares and binds the variables that they share with a policy's other expressions.
 
 use expressions::{Authorizer, Bindings, Budget, Check, Environment, EvaluationError, Expression, Type};
 use serde_json::Value;
@@ -14,24 +16,82 @@ pub(crate) struct Conditions {
     ignores_failure: bool,
 }
 
-/// The variables available to match conditions.
+/// The variables of admission expressions.
+#[derive(Clone, Copy)]
 pub(crate) struct Variables<'a> {
     pub(crate) object: &'a Value,
     pub(crate) old: &'a Value,
     pub(crate) request: &'a Value,
+    pub(crate) namespace: &'a Value,
+    pub(crate) parameters: &'a Value,
     /// The authorizer behind the `authorizer` CEL variable.
     pub(crate) authorizer: &'a dyn Authorizer,
-    /// Group and plural of the request's resource.
-    pub(crate) resource: (&'a str, &'a str),
+}
+
+impl<'a> Variables<'a> {
+    /// Binds the variables for an evaluation.
+    pub(crate) fn bindings(&self) -> Bindings<'a> {
+        let field = |path: &str| text(self.request, path).to_owned();
+        let (group, resource) = (field("/requestResource/group"), field("/requestResource/resource"));
+        let mut check = Check::resource(self.authorizer, &group, &resource);
+        check.subresource = field("/requestSubResource");
+        (check.namespace, check.name) = (field("/namespace"), field("/name"));
+        Bindings::new()
+            .json("object", self.object)
+            .json("oldObject", self.old)
+            .json("request", self.request)
+            .json("namespaceObject", self.namespace)
+            .json("params", self.parameters)
+            .authorizer("authorizer", self.authorizer)
+            .check("authorizer.requestResource", check)
+    }
+}
+
+/// Declares the variables for these object and parameter types.
+pub(crate) fn environment(object: &Type, parameters: Option<&Type>) -> Environment {
+    let environment = Environment::new()
+        .variable("object", object.clone())
+        .variable("oldObject", object.clone())
+        .variable("request", request_type())
+        .variable("namespaceObject", namespace_type())
+        .variable("authorizer", Type::AUTHORIZER)
+        .variable("authorizer.requestResource", Type::RESOURCE_CHECK);
+    match parameters {
+        Some(of) => environment.variable("params", of.clone()),
+        None => environment,
+    }
+}
+
+/// Builds an object type with string fields and other fields.
+fn record(name: &str, texts: &[&str], others: Vec<(&str, Type)>) -> Type {
+    let fields = texts.iter().map(|field| (*field, Type::String)).chain(others);
+    Type::record(&format!("kubernetes.{name}"), fields.map(|(field, of)| (field.to_owned(), of)))
+}
+
+/// The CEL type of `namespaceObject`. Kubernetes declares `UID`, although only `uid` has a value.
+fn namespace_type() -> Type {
+    let (texts, labels) = (Type::list(Type::String), Type::map(Type::String, Type::String));
+    let metadata = vec![
+        ("labels", labels.clone()),
+        ("annotations", labels),
+        ("finalizers", texts.clone()),
+        ("generation", Type::Int),
+        ("deletionGracePeriodSeconds", Type::Int),
+        ("creationTimestamp", Type::Dyn),
+        ("deletionTimestamp", Type::Dyn),
+    ];
+    let names = ["name", "generateName", "namespace", "resourceVersion", "uid", "UID"];
+    let parts = vec![
+        ("metadata", record("NamespaceMetadata", &names, metadata)),
+        ("spec", record("NamespaceSpec", &[], vec![("finalizers", texts)])),
+        ("status", record("NamespaceStatus", &["phase"], vec![("conditions", Type::list(Type::Dyn))])),
+    ];
+    record("Namespace", &[], parts)
 }
 
 /// The CEL type of `request`, so that misspelled fields are rejected at write time. `uid` is included for
 /// stored policies that use it.
-pub(crate) fn request_type() -> Type {
-    let record = |name: &str, texts: &[&str], others: Vec<(&str, Type)>| {
-        let fields = texts.iter().map(|field| (*field, Type::String)).chain(others);
-        Type::record(&format!("kubernetes.{name}"), fields.map(|(field, of)| (field.to_owned(), of)))
-    };
+fn request_type() -> Type {
     let kind = record("GroupVersionKind", &["group", "version", "kind"], Vec::new());
     let resource = record("GroupVersionResource", &["group", "version", "resource"], Vec::new());
     let texts = Type::list(Type::String);
@@ -53,17 +113,7 @@ pub(crate) fn request_type() -> Type {
 }
 
 fn compile(expression: &str, has_parameters: bool, is_stored: bool) -> Result<Expression, String> {
-    let mut environment = Environment::new()
-        .stored(is_stored)
-        .variable("object", Type::Dyn)
-        .variable("oldObject", Type::Dyn)
-        .variable("request", request_type())
-        .variable("namespaceObject", Type::Dyn)
-        .variable("authorizer", Type::AUTHORIZER)
-        .variable("authorizer.requestResource", Type::RESOURCE_CHECK);
-    if has_parameters {
-        environment = environment.variable("params", Type::Dyn);
-    }
+    let environment = environment(&Type::Dyn, has_parameters.then_some(&Type::Dyn)).stored(is_stored);
     Expression::compile(expression, &environment, &Type::Bool).map_err(|why| why.to_string())
 }
 
@@ -78,7 +128,7 @@ impl Conditions {
     pub(crate) fn compile(list: Option<&Value>, ignores_failure: bool) -> Self {
         let one = |condition| {
             let expression = text(condition, "/expression").trim();
-            (expression.to_owned(), compile(expression, false, true))
+            (expression.to_owned(), compile(expression, true, true))
         };
         Self { expressions: items(list).map(one).collect(), ignores_failure }
     }
@@ -90,17 +140,13 @@ impl Conditions {
 
     /// Returns whether all conditions are true. A false condition takes precedence over errors in the others.
     pub(crate) fn hold(&self, variables: &Variables<'_>) -> Result<bool, String> {
-        let bindings = Bindings::new()
-            .json("object", variables.object)
-            .json("oldObject", variables.old)
-            .json("request", variables.request)
-            // `namespaceObject` is null, because conditions are evaluated before the namespace is read.
-            .json("namespaceObject", &Value::Null)
-            .authorizer("authorizer", variables.authorizer)
-            .check(
-                "authorizer.requestResource",
-                Check::resource(variables.authorizer, variables.resource.0, variables.resource.1),
-            );
+        if self.is_empty() {
+            return Ok(true);
+        }
+        // As upstream, conditions see no namespace, and the requested resource instead of an equivalent one.
+        let mut request = variables.request.clone();
+        request["resource"] = request["requestResource"].clone();
+        let bindings = Variables { request: &request, namespace: &Value::Null, ..*variables }.bindings();
         let mut budget = Budget::new(Budget::MATCH_CONDITIONS);
         let mut faults = Vec::new();
         for (text, expression) in &self.expressions {

@@ -40,31 +40,15 @@ pub(crate) enum Change {
     Patch(Compiled),
 }
 
-/// All expressions of a policy.
+/// All expressions of a policy, except for its match conditions.
 #[derive(Debug)]
 pub(crate) struct Expressions {
-    pub(crate) conditions: Vec<Compiled>,
     /// The variables in order. Each can reference the earlier ones.
     pub(crate) variables: Vec<(String, Compiled)>,
     pub(crate) validations: Vec<Validation>,
     /// Audit annotation keys and their value expressions.
     pub(crate) audit_annotations: Vec<(String, Compiled)>,
     pub(crate) changes: Vec<Change>,
-}
-
-/// Declares the CEL variables available to every policy expression.
-fn environment(object: &Type, parameters: Option<&Type>) -> Environment {
-    let environment = Environment::new()
-        .variable("object", object.clone())
-        .variable("oldObject", object.clone())
-        .variable("request", crate::conditions::request_type())
-        .variable("namespaceObject", Type::Dyn)
-        .variable("authorizer", Type::AUTHORIZER)
-        .variable("authorizer.requestResource", Type::RESOURCE_CHECK);
-    match parameters {
-        Some(of) => environment.variable("params", of.clone()),
-        None => environment,
-    }
 }
 
 impl Expressions {
@@ -75,13 +59,9 @@ impl Expressions {
 
     /// Compiles a policy with known object and parameter types.
     fn typed(spec: &Value, object: &Type, parameters: &Type, is_stored: bool) -> Self {
-        // Match conditions cannot use `variables`, because they are evaluated before the policy's variables.
-        let before =
-            environment(object, spec["paramKind"].is_object().then_some(parameters)).stored(is_stored);
-        let conditions = items(spec.get("matchConditions"))
-            .map(|condition| Compiled::new(text(condition, "/expression"), &before, &Type::Bool));
+        let parameters = spec["paramKind"].is_object().then_some(parameters);
+        let mut environment = crate::conditions::environment(object, parameters).stored(is_stored);
         let (mut variables, mut fields) = (Vec::new(), Vec::new());
-        let mut environment = before.clone();
         for variable in items(spec.get("variables")) {
             let name = text(variable, "/name").to_owned();
             let compiled = Compiled::new(text(variable, "/expression"), &environment, &Type::Dyn);
@@ -117,7 +97,6 @@ impl Expressions {
             )),
         });
         Self {
-            conditions: conditions.collect(),
             validations: validations.collect(),
             audit_annotations: audit_annotations.collect(),
             changes: changes.collect(),

@@ -126,9 +126,12 @@ pub fn apply(
     Ok(merged)
 }
 
-/// Merges `applied` into `live` with server-side apply semantics, without tracking ownership.
-pub fn merge(table: &Table, ty: TypeId, live: &Value, applied: &Value) -> Value {
-    walk::merge(table, ty, live.clone(), applied)
+/// Merges `applied` into `live` with server-side apply semantics, without tracking ownership. Fails if
+/// `applied` has an atomic list, map or struct, because no conflict would protect the contents it replaces.
+pub fn merge(table: &Table, ty: TypeId, live: &Value, applied: &Value) -> Result<Value, Status> {
+    validate::validate(table, ty, applied).map_err(Status::bad_request)?;
+    validate::reject_atomic(table, ty, applied, &mut String::new()).map_err(Status::bad_request)?;
+    Ok(walk::merge(table, ty, live.clone(), applied))
 }
 
 /// Clones an object except for its `managedFields`, which are about half of it.

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{set::Element, walk::identity};
+use super::{
+    set::Element,
+    walk::{field_type, identity},
+};
 use crate::schema::{ListKind, Shape, Table, TypeId};
 
 /// Returns the first error, prefixed with its field path.
@@ -50,6 +53,31 @@ fn value_at(table: &Table, ty: TypeId, value: &Value, path: &mut String) -> Resu
         _ => {}
     }
     Ok(())
+}
+
+/// Fails at the first atomic list, map or struct in declared fields. `path` is the location of `value`.
+pub(super) fn reject_atomic(
+    table: &Table,
+    ty: TypeId,
+    value: &Value,
+    path: &mut String,
+) -> Result<(), String> {
+    match (&table.get(ty).shape, value) {
+        (Shape::Object { atomic: true, .. } | Shape::Map { atomic: true, .. }, Value::Object(_))
+        | (Shape::List { kind: ListKind::Atomic, .. }, Value::Array(_)) => {
+            Err(format!("may not mutate atomic arrays, maps or structs: {path}"))
+        }
+        (Shape::Object { .. }, Value::Object(map)) => map.iter().try_for_each(|(name, value)| {
+            let (Some(ty), true) = field_type(table, Some(ty), name) else { return Ok(()) };
+            below_at(path, &Element::Field(name.clone()), |path| reject_atomic(table, ty, value, path))
+        }),
+        (Shape::List { item, .. }, Value::Array(list)) => {
+            list.iter().enumerate().try_for_each(|(at, value)| {
+                below_at(path, &Element::Index(at), |path| reject_atomic(table, *item, value, path))
+            })
+        }
+        _ => Ok(()),
+    }
 }
 
 fn below_at(

@@ -17,6 +17,17 @@ const JSON_OPERATIONS_MAX: usize = 10_000;
 
 /// Applies an RFC 6902 patch to `object` and returns the result.
 pub fn json(object: &Value, patch: &Value) -> Result<Value, Status> {
+    json_until_failed_test(object, patch)?
+}
+
+/// Like [`json`], but returns `None` if a `test` operation finds another value.
+#[doc(hidden)]
+pub fn json_if_tests_pass(object: &Value, patch: &Value) -> Result<Option<Value>, Status> {
+    json_until_failed_test(object, patch).map(Result::ok)
+}
+
+/// The inner error is a failed `test`. A `test` whose path has no parent is an outer error.
+fn json_until_failed_test(object: &Value, patch: &Value) -> Result<Result<Value, Status>, Status> {
     let count = patch.as_array().map_or(0, Vec::len);
     if count > JSON_OPERATIONS_MAX {
         let message =
@@ -38,12 +49,15 @@ pub fn json(object: &Value, patch: &Value) -> Result<Value, Status> {
     nesting_is_bounded(&operations)?;
     let (mut result, mut copied) = (object.clone(), Copied::default());
     for operation in operations {
-        operation.apply(&mut result, &mut copied)?;
+        let compares = operation.compares(&mut result);
+        if let Err(status) = operation.apply(&mut result, &mut copied) {
+            return if compares { Ok(Err(status)) } else { Err(status) };
+        }
     }
     if !is_shallow(&result, NESTING_MAX) {
         return Err(too_deep());
     }
-    Ok(result)
+    Ok(Ok(result))
 }
 
 /// Maximum nesting depth of a patched object. It is below the parser's limit, so that the result can be read

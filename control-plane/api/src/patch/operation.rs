@@ -56,6 +56,12 @@ impl Operation {
         matches!(self.op.as_str(), "move" | "copy")
     }
 
+    /// Whether this is a `test` whose path leads to a value, so that it fails only if the value differs.
+    pub(super) fn compares(&self, object: &mut Value) -> bool {
+        self.op == "test"
+            && self.path.as_deref().is_some_and(|path| path.is_empty() || get(object, path).is_some())
+    }
+
     /// The nesting depth of the destination.
     pub(super) fn depth(&self) -> usize {
         self.path.as_ref().map_or(0, |path| path.matches('/').count())

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{
     protected::ByName,
-    support::{World, at, config_map, deployment, pod, world},
+    support::{World, at, config_map, pod, world},
 };
 
 /// The default match constraints for these tests.
@@ -46,6 +46,7 @@ async fn a_validating_policy_refuses_warns_and_explains() {
         .unwrap_err();
     let why = "configmaps \"c\" is forbidden: ValidatingAdmissionPolicy 'small' with binding 'small' denied request: too many: 3";
     assert_eq!((refused.code, refused.message.as_str()), (422, why));
+    assert_eq!(refused.details.unwrap().causes[0].kind, api::status::CauseType::Unspecified);
     let refused = world
         .create("configmaps", json!({"metadata": {"name": "c"}, "data": {"secret": ""}}))
         .await
@@ -209,11 +210,10 @@ async fn a_policy_annotates_the_audit_record() {
     world.create_with("configmaps", config_map("c", json!({})), &options).await.unwrap();
     let all = options.audit.all();
     assert_eq!((all.len(), all["noted/name"].as_str()), (2, "is c"), "{all:?}");
-    let failure: Value =
-        serde_json::from_str(&all["validation.policy.admission.k8s.io/validation_failure"]).unwrap();
-    let expected = json!([{"message": "never", "policy": "noted", "binding": "noted", "expressionIndex": 1,
-        "validationActions": ["Audit"]}]);
-    assert_eq!(failure, expected);
+    assert_eq!(
+        all["validation.policy.admission.k8s.io/validation_failure"],
+        r#"[{"message":"never","policy":"noted","binding":"noted","expressionIndex":1,"validationActions":["Audit"]}]"#
+    );
 }
 
 #[tokio::test]
@@ -310,4 +310,127 @@ async fn the_author_of_a_policy_or_binding_must_be_able_to_read_its_parameters()
     world.merge(&at(bindings, "a"), json!({"metadata": {"labels": {"a": "b"}}})).await.unwrap();
     world.merge(&at(bindings, "a"), json!({"spec": {"policyName": "other"}})).await.unwrap_err();
     world.merge(&at(policies, "p"), json!({"spec": {"paramKind": {"kind": "Pod"}}})).await.unwrap_err();
+}
+
+/// Match constraints for all operations on a resource.
+fn matching(resource: &str) -> Value {
+    json!({"resourceRules": [
+        {"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": [resource]}]})
+}
+
+#[tokio::test]
+async fn the_request_resource_check_names_the_whole_request() {
+    let world = world().await;
+    world.create("pods", pod("p")).await.unwrap();
+    let spec = json!({"matchConstraints": matching("pods/status"),
+        "validations": [{"expression": "authorizer.requestResource.check('approve').allowed()"}]});
+    bind(&world, "validating", "p", spec, json!({"validationActions": ["Deny"]})).await;
+    world.registry.set_authorization(Arc::new(ByName));
+    let target = at("pods", "p").subresource("status");
+    for (user, is_allowed) in [("approve pods/ /", false), ("approve pods/status d/p", true)] {
+        let patch = registry::PatchBody::Merge(json!({"status": {"message": "m"}}));
+        let patched = world.patch_as(&Caller::new(user, &[]), &target, patch).await;
+        assert_eq!(patched.is_ok(), is_allowed, "{user}");
+    }
+}
+
+#[tokio::test]
+async fn a_validating_policy_gets_its_inputs_as_in_kubernetes() {
+    let deny = |message: &str| json!([{"expression": "false", "messageExpression": message}]);
+    let condition = json!([{"name": "c", "expression": "namespaceObject == null"}]);
+    let long = format!("{:?}", [0; 40]);
+    let costly = format!("{long}.all(a, {long}.all(b, {long}.all(c, {long}.all(d, object != null))))");
+    let unread: Vec<Value> =
+        (0..11).map(|at| json!({"name": format!("v{at}"), "expression": costly})).collect();
+    let unknown = json!({"apiVersion": "x.io/v1", "kind": "X"});
+    for (spec, expected) in [
+        (json!({"validations": deny("namespaceObject.metadata.name")}), "request: d"),
+        (json!({"matchConditions": condition, "validations": deny("'matched'")}), "request: matched"),
+        (json!({"variables": unread, "validations": deny("request.name")}), "request: c"),
+        (json!({"paramKind": unknown, "validations": [{"expression": "true"}]}), "is not served"),
+    ] {
+        let world = world().await;
+        bind(&world, "validating", "p", spec, json!({"validationActions": ["Deny"]})).await;
+        let refused = world.create("configmaps", config_map("c", json!({}))).await.unwrap_err();
+        assert!(refused.message.ends_with(expected), "{refused}");
+    }
+}
+
+#[tokio::test]
+async fn match_conditions_see_the_requested_version_of_the_resource() {
+    let world = world().await;
+    let mut constraints = matching("horizontalpodautoscalers");
+    constraints["resourceRules"][0]["apiVersions"] = json!(["v2"]);
+    let spec = json!({"matchConstraints": constraints,
+        "matchConditions": [{"name": "c", "expression": "request.resource.version == 'v1'"}],
+        "validations": [{"expression": "false", "messageExpression": "request.resource.version"}]});
+    bind(&world, "validating", "p", spec, json!({"validationActions": ["Deny"]})).await;
+    let autoscaler = json!({"metadata": {"name": "h"}, "spec": {"maxReplicas": 2,
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "w"}}});
+    let refused = world.create("horizontalpodautoscalers", autoscaler).await.unwrap_err();
+    assert!(refused.message.ends_with("denied request: v2"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_namespace_finds_its_parameters_in_itself() {
+    let world = world().await;
+    world.create("configmaps", config_map("c", json!({}))).await.unwrap();
+    let spec = json!({"matchConstraints": matching("namespaces"),
+        "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
+        "validations": [{"expression": "params.data.k == 'v'"}]});
+    let reference = json!({"name": "c", "parameterNotFoundAction": "Deny"});
+    bind(&world, "validating", "p", spec, json!({"validationActions": ["Deny"], "paramRef": reference}))
+        .await;
+    world.get("configmaps", "c").await.unwrap();
+    world.merge(&at("namespaces", "d"), json!({"metadata": {"labels": {"a": "b"}}})).await.unwrap();
+}
+
+fn json_patch(operations: &str) -> Value {
+    json!({"patchType": "JSONPatch", "jsonPatch": {"expression": format!("[{operations}]")}})
+}
+
+fn applied(fields: &str) -> Value {
+    json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": format!("Object{{{fields}}}")}})
+}
+
+#[tokio::test]
+async fn each_mutation_of_a_matching_policy_is_applied_skipped_or_rejected() {
+    let test = |path: &str| json_patch(&format!("JSONPatch{{op: 'test', path: '{path}', value: 'other'}}"));
+    let add = |path: &str| json_patch(&format!("JSONPatch{{op: 'add', path: '{path}', value: 'x'}}"));
+    let atomic = applied("spec: Object.spec{tolerations: [Object.spec.tolerations{operator: 'Exists'}]}");
+    for (first, failure_policy, expected) in [
+        // This mutation makes the match condition false.
+        (add("/metadata/labels/app2"), "Fail", Ok(())),
+        (test("/metadata/labels/app"), "Fail", Ok(())),
+        (test("/metadata/labels/absent"), "Fail", Ok(())),
+        (test("/metadata/absent/absent"), "Fail", Err(403)),
+        (test("/metadata/absent/absent"), "Ignore", Ok(())),
+        (add("/spec/misspelled"), "Ignore", Err(500)),
+        (atomic, "Fail", Err(403)),
+        (applied("spec: Object.spec{misspelled: 1}"), "Fail", Err(403)),
+        (applied("spec: Object.spec{hostname: 1}"), "Ignore", Ok(())),
+    ] {
+        let world = world().await;
+        let spec = json!({"matchConstraints": matching("pods"), "reinvocationPolicy": "Never",
+            "matchConditions": [{"name": "c", "expression": "!('app2' in object.metadata.labels)"}],
+            "failurePolicy": failure_policy, "mutations": [first, add("/metadata/labels/last")]});
+        bind(&world, "mutating", "p", spec, json!({})).await;
+        let created = world.create("pods", pod("p")).await.map_err(|refused| refused.code);
+        let last = created.map(|pod| pod["metadata"]["labels"]["last"].clone());
+        assert_eq!(last, expected.map(|()| json!("x")), "{first} {failure_policy}");
+    }
+}
+
+#[tokio::test]
+async fn a_policy_that_did_not_match_is_not_reinvoked() {
+    let world = world().await;
+    let label = |key: &str| {
+        let mutation = applied(&format!("metadata: Object.metadata{{labels: {{'{key}': 'x'}}}}"));
+        json!({"reinvocationPolicy": "IfNeeded", "mutations": [mutation]})
+    };
+    let selected = json!({"matchResources": {"objectSelector": {"matchLabels": {"b": "x"}}}});
+    bind(&world, "mutating", "a", label("a"), selected).await;
+    bind(&world, "mutating", "b", label("b"), json!({})).await;
+    let created = world.create("configmaps", config_map("c", json!({}))).await.unwrap();
+    assert_eq!(created["metadata"]["labels"], json!({"b": "x"}));
 }

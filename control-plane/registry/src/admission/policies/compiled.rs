@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::{
     admission::matching::Constraints,
+    conditions::Conditions,
     contract::Encoded,
     policy::Expressions,
     strategy::rules::{items, text},
@@ -38,6 +39,7 @@ pub(crate) struct Policy {
     /// Whether a request passes when the policy cannot be evaluated.
     pub(super) ignores_failure: bool,
     pub(super) parameters: Option<GroupVersionKind>,
+    pub(super) conditions: Conditions,
     pub(super) expressions: Expressions,
     pub(super) is_reinvoked: bool,
     pub(super) bindings: Vec<Binding>,
@@ -63,10 +65,12 @@ impl Policy {
                 text(spec, "/paramKind/kind"),
             )
         });
+        let ignores_failure = text(spec, "/failurePolicy") == "Ignore";
         Self {
             name: api::meta::name(policy).to_owned(),
             constraints: Constraints::of_policy(&spec["matchConstraints"]),
-            ignores_failure: text(spec, "/failurePolicy") == "Ignore",
+            ignores_failure,
+            conditions: Conditions::compile(spec.get("matchConditions"), ignores_failure),
             expressions: Expressions::of_stored(spec),
             parameters,
             is_reinvoked: text(spec, "/reinvocationPolicy") == "IfNeeded",

@@ -87,6 +87,7 @@ async fn invocations<'p>(
     mut fails: impl FnMut(&'p Policy, Option<&'p Binding>, String),
 ) -> Result<Vec<Invocation<'p>>, Status> {
     let mut found = Vec::new();
+    let namespace = subject.namespace(Some(object));
     for policy in policies {
         let resource_index = match subject.find_match(&policy.constraints, object).await {
             Ok(None) => continue,
@@ -97,14 +98,19 @@ async fn invocations<'p>(
                 continue;
             }
         };
+        if let Some(kind) = policy.parameters.as_ref().filter(|kind| request.resource_of(kind).is_none()) {
+            let why = format!("the paramKind {} of {} is not served", kind.kind, kind.api_version());
+            fails(policy, None, format!("failed to configure policy: {why}"));
+            continue;
+        }
         for binding in &policy.bindings {
             let parameters = match &binding.constraints {
                 Some(constraints) => match subject.find_match(constraints, object).await {
                     Ok(None) => continue,
-                    Ok(Some(_)) => params::collect(request, policy, binding).await,
+                    Ok(Some(_)) => params::collect(request, policy, binding, namespace).await,
                     Err(why) => Err(why),
                 },
-                None => params::collect(request, policy, binding).await,
+                None => params::collect(request, policy, binding, namespace).await,
             };
             match parameters {
                 Ok(all) => found.extend(all.into_iter().map(|parameters| Invocation {
@@ -134,7 +140,7 @@ fn refuse(request: &Request<'_>, message: String, reason: Option<Reason>) -> Sta
     status.reason = Some(reason);
     status.code = reason.code();
     if let Some(details) = &mut status.details {
-        details.causes.push(Cause { kind: CauseType::FieldValueInvalid, message, field: String::new() });
+        details.causes.push(Cause { kind: CauseType::Unspecified, message, field: String::new() });
     }
     status
 }

@@ -2,18 +2,21 @@
 //!
 //! Applies the mutations of each matching policy to the object.
 
-use api::{Status, apply, patch};
+use std::collections::BTreeSet;
+
+use api::{Reason, Status, apply, meta, patch, schema};
 use expressions::Budget;
 use serde_json::Value;
 
 use super::{
-    Invocation, Policies,
+    Binding, Invocation, Policies, Policy,
     compiled::Kind,
-    evaluation::{EvaluationContext, evaluate},
+    evaluation::{evaluate, with_variables},
     invocations, refuse,
 };
 use crate::{
     admission::{Request, webhooks::Subject},
+    catalog::Schema,
     policy::Change,
     tree::copy,
 };
@@ -21,8 +24,10 @@ use crate::{
 /// The mutating policy state of one request, shared by both rounds of mutating admission.
 pub(in crate::admission) struct Mutation {
     policies: Policies,
-    /// Whether this is the second round, which runs only policies with `reinvocationPolicy: IfNeeded`.
     is_second: bool,
+    /// The invocations of the first round that have `reinvocationPolicy: IfNeeded`, by the binding's name and
+    /// the parameter's namespace and name. The second round repeats only these.
+    repeated: BTreeSet<[String; 3]>,
 }
 
 impl Mutation {
@@ -32,7 +37,7 @@ impl Mutation {
             true => Policies::default(),
             false => super::current(request, Kind::Mutating).await?,
         };
-        Ok(Self { policies, is_second: false })
+        Ok(Self { policies, is_second: false, repeated: BTreeSet::new() })
     }
 
     /// Applies each matching policy. Returns whether the object changed.
@@ -46,92 +51,120 @@ impl Mutation {
             return Ok(false);
         }
         let subject = Subject::of(request);
-        let mut refused: Option<String> = None;
-        let policy_label = |policy: &str, binding: Option<&str>| match binding {
-            Some(binding) => format!("policy '{policy}' with binding '{binding}' denied request"),
-            None => format!("policy {policy:?} denied request"),
-        };
-        let fails = |policy: &super::Policy, binding: Option<&super::Binding>, message: String| {
+        let mut refused: Option<Status> = None;
+        let mut fails = |policy: &Policy, binding: Option<&Binding>, why: String, reason: Reason| {
             if !policy.ignores_failure {
-                let by = policy_label(&policy.name, binding.map(|binding| binding.name.as_str()));
-                refused.get_or_insert(format!("{by}: {message}"));
+                refused.get_or_insert_with(|| failure(request, policy, binding, &why, reason));
             }
         };
-        let found = invocations(request, &subject, &self.policies, object, fails).await?;
+        let misconfigured = |policy: &Policy, binding: Option<&Binding>, why: String| {
+            fails(policy, binding, why, Reason::Forbidden)
+        };
+        let found = invocations(request, &subject, &self.policies, object, misconfigured).await?;
         let before = object.clone();
-        for invocation in found.iter().filter(|invocation| !is_second || invocation.policy.is_reinvoked) {
-            let Invocation { policy, binding, .. } = invocation;
-            if let Err(why) = change(request, &subject, invocation, object).await?
-                && !policy.ignores_failure
-            {
-                refused.get_or_insert(format!("{}: {why}", policy_label(&policy.name, Some(&binding.name))));
+        for invocation in &found {
+            let Invocation { policy, binding, resource_index, parameters } = invocation;
+            let key = [binding.name.as_str(), meta::namespace(parameters), meta::name(parameters)];
+            let key = key.map(str::to_owned);
+            if is_second && !self.repeated.contains(&key) {
+                continue;
+            }
+            // The conditions are evaluated once, because a mutation often makes its own condition false.
+            if !policy.conditions.is_empty() {
+                let variables = subject.cel_variables(*resource_index, object).await?;
+                let authorizer = request.authorizer();
+                let holds = policy.conditions.hold(&variables.with(&Value::Null, parameters, &authorizer));
+                if let Err(why) = &holds {
+                    fails(policy, Some(binding), why.clone(), Reason::Invalid);
+                }
+                if holds != Ok(true) {
+                    continue;
+                }
+            }
+            if policy.is_reinvoked {
+                self.repeated.insert(key);
+            }
+            for change in &policy.expressions.changes {
+                match mutated(request, &subject, invocation, change, object).await? {
+                    Ok(Some(changed)) => {
+                        *object = subject.merge_view(*resource_index, object, changed).await?
+                    }
+                    Ok(None) => {}
+                    Err(why) => fails(policy, Some(binding), why, Reason::Invalid),
+                }
             }
         }
         match refused {
-            Some(message) => Err(refuse(request, message, None)),
+            Some(status) => Err(status),
             None => Ok(*object != before),
         }
     }
 }
 
-async fn change(
+/// Builds the error for a policy that failed. Its code is 403, whatever the reason.
+fn failure(
+    request: &Request<'_>,
+    policy: &Policy,
+    binding: Option<&Binding>,
+    why: &str,
+    reason: Reason,
+) -> Status {
+    let message = match binding {
+        Some(binding) => {
+            format!("policy '{}' with binding '{}' denied request: {why}", policy.name, binding.name)
+        }
+        None => format!("policy {:?} denied request: {why}", policy.name),
+    };
+    let mut status = refuse(request, message, Some(reason));
+    status.code = 403;
+    status
+}
+
+/// Applies one mutation to the object in the matched version. Returns `None` if a JSON patch's `test` fails.
+/// The policy's `failurePolicy` applies only to the inner error.
+async fn mutated(
     request: &Request<'_>,
     subject: &Subject<'_>,
     invocation: &Invocation<'_>,
-    object: &mut Value,
-) -> Result<Result<(), String>, Status> {
+    change: &Change,
+    object: &Value,
+) -> Result<Result<Option<Value>, String>, Status> {
     let Invocation { policy, resource_index, parameters, .. } = invocation;
-    for change in &policy.expressions.changes {
-        let cel_variables = subject.cel_variables(*resource_index, object).await?;
-        let changed = {
-            let authorizer = request.authorizer();
-            let context = EvaluationContext {
-                object: cel_variables.object(),
-                old: cel_variables.old(),
-                request: &cel_variables.request,
-                namespace: &cel_variables.namespace,
-                parameters,
-                authorizer: &authorizer,
-                resource: (&request.resource().group, &request.resource().plural),
-            };
-            match context.applies(policy) {
-                Ok(true) => {}
-                Ok(false) => return Ok(Ok(())),
-                Err(why) => return Ok(Err(why)),
-            }
-            let mut budget = Budget::new(Budget::OBJECT);
-            let bindings = context.with_variables(policy, &mut budget);
-            let (Change::Apply(of) | Change::Patch(of)) = change;
-            let result = evaluate(of, &bindings, &mut budget);
-            let result = result.and_then(|result| result.to_json().map_err(|why| why.to_string()));
-            match (change, result) {
-                (_, Err(why)) => return Ok(Err(why)),
-                (Change::Apply(_), Ok(wanted)) => {
-                    merge_apply_configuration(subject, *resource_index, cel_variables.object(), wanted)
-                }
-                (Change::Patch(_), Ok(operations)) => {
-                    patch::json(cel_variables.object(), &operations).map_err(|why| why.message)
-                }
-            }
-        };
-        match changed {
-            Ok(changed) => *object = subject.merge_view(*resource_index, object, changed).await?,
-            Err(why) => return Ok(Err(why)),
+    let cel_variables = subject.cel_variables(*resource_index, object).await?;
+    let namespace = subject.namespace_object().await?;
+    let authorizer = request.authorizer();
+    let inputs = cel_variables.with(&namespace, parameters, &authorizer);
+    let (Change::Apply(of) | Change::Patch(of)) = change;
+    let result = evaluate(of, &with_variables(&inputs, policy), &mut Budget::new(Budget::OBJECT));
+    let result = result.and_then(|result| result.to_json().map_err(|why| why.to_string()));
+    let schema = subject.schema(*resource_index);
+    let mut changed = result.and_then(|result| match change {
+        Change::Apply(_) => merge_apply_configuration(schema.as_ref(), inputs.object, result).map(Some),
+        Change::Patch(_) => patch::json_if_tests_pass(inputs.object, &result).map_err(|why| why.message),
+    });
+    // A misspelled field is an error, except in a custom resource, where it is pruned.
+    if let (Ok(Some(changed)), Some(schema)) = (&mut changed, &schema)
+        && !schema.table().is_custom()
+    {
+        let unknown = schema::check(schema.table(), schema.ty, changed, true);
+        let unknown = unknown.map_err(|why| Status::internal(why.message))?;
+        if let Some(why) = schema::strict_error(&unknown, &[]) {
+            return Err(Status::internal(why));
         }
     }
-    Ok(Ok(()))
+    Ok(changed)
 }
 
 /// Merges an apply configuration into the object like server-side apply, without recording field ownership.
 fn merge_apply_configuration(
-    subject: &Subject<'_>,
-    resource_index: usize,
+    schema: Option<&Schema>,
     object: &Value,
     mut wanted: Value,
 ) -> Result<Value, String> {
-    let schema = subject.schema(resource_index).ok_or("the kind has no schema")?;
+    let schema = schema.ok_or("the kind has no schema")?;
     for field in ["apiVersion", "kind"] {
         copy(object, &mut wanted, &[field]);
     }
-    Ok(apply::merge(schema.table(), schema.ty, object, &wanted))
+    schema::check_applied(schema.table(), schema.ty, &mut wanted, false).map_err(|why| why.message)?;
+    apply::merge(schema.table(), schema.ty, object, &wanted).map_err(|why| why.message)
 }

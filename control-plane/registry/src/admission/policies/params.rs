@@ -55,6 +55,7 @@ pub(super) async fn collect(
     request: &Request<'_>,
     policy: &Policy,
     binding: &Binding,
+    own_namespace: &str,
 ) -> Result<Vec<Value>, Status> {
     let reference = &binding.parameters;
     let Some(kind) = policy.parameters.as_ref().filter(|_| reference.is_object()) else {
@@ -65,7 +66,7 @@ pub(super) async fn collect(
         .resource_of(kind)
         .ok_or_else(|| Status::bad_request(format!("paramKind kind `{rendered}` not known")))?;
     let given = text(reference, "/namespace");
-    let namespace = match (row.namespaced, given, request.namespace()) {
+    let namespace = match (row.namespaced, given, own_namespace) {
         (false, "", _) => "",
         (false, ..) => {
             return Err(Status::bad_request(

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{
     Denial, Invocation,
     compiled::Kind,
-    evaluation::{EvaluationContext, evaluate},
+    evaluation::{evaluate, with_variables},
     invocations, refuse,
 };
 use crate::{
@@ -62,14 +62,8 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
                 request.warn(&format!("Validation failed for {by}: {}", refusal.message));
             }
             if binding.actions.iter().any(|action| action == "Audit") {
-                request.write_options().audit.add(
-                    "validation.policy.admission.k8s.io/validation_failure",
-                    || {
-                        json!([{"message": refusal.message, "policy": policy.name, "binding": binding.name,
-                        "expressionIndex": at, "validationActions": binding.actions}])
-                        .to_string()
-                    },
-                );
+                let key = "validation.policy.admission.k8s.io/validation_failure";
+                request.write_options().audit.add(key, || audit_value(invocation, at, &refusal.message));
             }
             if binding.actions.iter().any(|action| action == "Deny") {
                 refused.get_or_insert((by, refusal));
@@ -91,6 +85,18 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
             Err(refuse(request, format!("{by} denied request: {message}"), reason))
         }
     }
+}
+
+/// Renders a failed validation for the audit log. The keys are in upstream's order, because audit pipelines
+/// match the text.
+fn audit_value(invocation: &Invocation<'_>, index: usize, message: &str) -> String {
+    format!(
+        r#"[{{"message":{},"policy":{},"binding":{},"expressionIndex":{index},"validationActions":{}}}]"#,
+        json!(message),
+        json!(invocation.policy.name),
+        json!(invocation.binding.name),
+        json!(invocation.binding.actions)
+    )
 }
 
 fn policy_label(policy: &str, binding: Option<&str>) -> String {
@@ -117,27 +123,20 @@ async fn evaluate_policy(
 ) -> Result<Verdict, Status> {
     let Invocation { policy, resource_index, parameters, .. } = invocation;
     let cel_variables = subject.cel_variables(*resource_index, object).await?;
+    let namespace = subject.namespace_object().await?;
     let authorizer = request.authorizer();
-    let context = EvaluationContext {
-        object: cel_variables.object(),
-        old: cel_variables.old(),
-        request: &cel_variables.request,
-        namespace: &cel_variables.namespace,
-        parameters,
-        authorizer: &authorizer,
-        resource: (&request.resource().group, &request.resource().plural),
-    };
+    let inputs = cel_variables.with(&namespace, parameters, &authorizer);
     let failed = |at: usize, message: String| {
         (!policy.ignores_failure).then_some((at, Denial { message, reason: None }))
     };
     let mut verdict = Verdict::default();
-    match context.applies(policy) {
+    match policy.conditions.hold(&inputs) {
         Ok(true) => {}
         Ok(false) => return Ok(verdict),
         Err(why) => return Ok(Verdict { refusals: failed(0, why).into_iter().collect(), ..verdict }),
     }
     let mut budget = Budget::new(Budget::OBJECT);
-    let bindings = context.with_variables(policy, &mut budget);
+    let bindings = with_variables(&inputs, policy);
     for (at, validation) in policy.expressions.validations.iter().enumerate() {
         match evaluate(&validation.rule, &bindings, &mut budget) {
             Ok(result) if result.as_bool() == Some(true) => {}
@@ -151,6 +150,7 @@ async fn evaluate_policy(
             Err(why) => verdict.refusals.extend(failed(at, why)),
         }
     }
+    let mut budget = Budget::new(Budget::OBJECT);
     for (key, expression) in &policy.expressions.audit_annotations {
         match evaluate(expression, &bindings, &mut budget).map(|result| result.to_json()) {
             Ok(Ok(Value::String(value))) if !value.trim().is_empty() => {

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use api::{GroupVersionKind, GroupVersionResource, Status, meta};
+use api::{GroupResource, GroupVersionKind, GroupVersionResource, Status, meta};
+use expressions::Authorizer;
 use serde_json::{Value, json};
 
 use super::{configuration::Webhook, review::ReviewInput};
@@ -38,19 +39,25 @@ pub(super) struct VersionedObjects {
 /// The CEL variables derived from the request.
 pub(in crate::admission) struct CelVariables {
     versioned: VersionedObjects,
-    pub(in crate::admission) request: Value,
-    pub(in crate::admission) namespace: Value,
+    about: Value,
 }
 
 impl CelVariables {
-    /// The object, or null.
-    pub(in crate::admission) fn object(&self) -> &Value {
-        self.versioned.object.as_ref().unwrap_or(&Value::Null)
-    }
-
-    /// The old object, or null.
-    pub(in crate::admission) fn old(&self) -> &Value {
-        self.versioned.old.as_ref().unwrap_or(&Value::Null)
+    /// Adds the variables that do not come from the request.
+    pub(in crate::admission) fn with<'a>(
+        &'a self,
+        namespace: &'a Value,
+        parameters: &'a Value,
+        authorizer: &'a dyn Authorizer,
+    ) -> Variables<'a> {
+        Variables {
+            object: self.versioned.object.as_ref().unwrap_or(&Value::Null),
+            old: self.versioned.old.as_ref().unwrap_or(&Value::Null),
+            request: &self.about,
+            namespace,
+            parameters,
+            authorizer,
+        }
     }
 }
 
@@ -82,7 +89,7 @@ impl<'a> Subject<'a> {
     }
 
     /// Returns the request's namespace. A Namespace object uses its own name.
-    fn namespace<'o>(&'o self, object: Option<&'o Value>) -> &'o str {
+    pub(in crate::admission) fn namespace<'o>(&'o self, object: Option<&'o Value>) -> &'o str {
         if self.request.is_for("", "namespaces") { self.name(object) } else { self.request.namespace() }
     }
 
@@ -112,27 +119,34 @@ impl<'a> Subject<'a> {
         constraints.find(request, attributes, &self.resources, request.old_object(), present).await
     }
 
-    /// Builds the CEL variables for a policy.
+    /// Builds the CEL variables for the matched resource.
     pub(in crate::admission) async fn cel_variables(
         &self,
         named: usize,
         object: &Value,
     ) -> Result<CelVariables, Status> {
         let versioned = self.convert_objects(named, object).await?;
+        // CEL exposes the objects only as `object` and `oldObject`, not inside `request`.
         let about = ReviewInput { object: None, old: None, ..self.review_input(named, &versioned) };
-        let request = serde_json::to_value(about.request()).map_err(Status::internal)?;
-        let namespace = match self.request.namespace() {
-            "" => None,
-            _ if self.request.is_for("", "namespaces") => None,
-            name => self.request.find("", "namespaces", "", name).await?,
-        };
-        let namespace = namespace.map(|namespace| namespace.tree()).transpose()?.unwrap_or_default();
-        Ok(CelVariables { versioned, request, namespace })
+        let about = serde_json::to_value(about.request()).map_err(Status::internal)?;
+        Ok(CelVariables { versioned, about })
     }
 
-    /// Returns the schema of the matched resource.
-    pub(in crate::admission) fn schema(&self, named: usize) -> Option<&Schema> {
-        self.row(named).schema.as_ref()
+    /// Returns the Namespace of a namespaced object, or null.
+    pub(in crate::admission) async fn namespace_object(&self) -> Result<Value, Status> {
+        let name = self.request.namespace();
+        if name.is_empty() || self.request.is_for("", "namespaces") {
+            return Ok(Value::Null);
+        }
+        let namespaces = GroupResource { group: String::new(), resource: "namespaces".into() };
+        let found = self.request.find("", "namespaces", "", name).await?;
+        found.ok_or_else(|| Status::not_found(&namespaces, name))?.tree()
+    }
+
+    /// Returns the schema of the matched kind, which a subresource may not share with its resource.
+    pub(in crate::admission) fn schema(&self, named: usize) -> Option<Schema> {
+        let (row, kind) = (self.row(named), &self.kinds[named]);
+        if *kind == row.gvk() { row.schema.clone() } else { Schema::builtin(kind) }
     }
 
     /// Returns the index of the resource that matches the webhook's rules, selectors and conditions, if any.
@@ -140,16 +154,8 @@ impl<'a> Subject<'a> {
         let request = self.request;
         let found = self.find_match(&webhook.constraints, object).await?;
         let Some(named) = found.filter(|_| !webhook.conditions.is_empty()) else { return Ok(found) };
-        let versioned = self.convert_objects(named, object).await?;
-        // CEL exposes the objects only as `object` and `oldObject`, not inside `request`.
-        let about = ReviewInput { object: None, old: None, ..self.review_input(named, &versioned) };
-        let variables = Variables {
-            object: versioned.object.as_ref().unwrap_or(&Value::Null),
-            old: versioned.old.as_ref().unwrap_or(&Value::Null),
-            request: &serde_json::to_value(about.request()).map_err(Status::internal)?,
-            authorizer: &request.authorizer(),
-            resource: (&self.resources[0].group, &self.resources[0].resource),
-        };
+        let (variables, authorizer) = (self.cel_variables(named, object).await?, request.authorizer());
+        let variables = variables.with(&Value::Null, &Value::Null, &authorizer);
         let holds = webhook.conditions.hold(&variables).map_err(|why| request.forbid(&why))?;
         Ok(found.filter(|_| holds))
     }
