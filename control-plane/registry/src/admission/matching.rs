@@ -76,7 +76,12 @@ impl Constraints {
     ) -> Result<Option<usize>, Status> {
         let Some(at) = self.match_rules(attributes, resources) else { return Ok(None) };
         let selector = self.objects.as_ref().map_err(Status::internal)?;
-        if !selector.is_empty() && ![new, old].into_iter().flatten().any(|object| selects(selector, object)) {
+        // A Scale does not carry the labels of the scaled object.
+        let is_selected = match attributes.subresource {
+            "scale" => selector.matches_value(&Value::Null),
+            _ => [new, old].into_iter().flatten().any(|object| selects(selector, object)),
+        };
+        if !selector.is_empty() && !is_selected {
             return Ok(None);
         }
         let selector = self.namespaces.as_ref().map_err(Status::internal)?;

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{
     protected::ByName,
-    support::{World, at, config_map, pod, world},
+    support::{World, at, config_map, deployment, pod, world},
 };
 
 /// The default match constraints for these tests.
@@ -433,4 +433,18 @@ async fn a_policy_that_did_not_match_is_not_reinvoked() {
     bind(&world, "mutating", "b", label("b"), json!({})).await;
     let created = world.create("configmaps", config_map("c", json!({}))).await.unwrap();
     assert_eq!(created["metadata"]["labels"], json!({"b": "x"}));
+}
+
+#[tokio::test]
+async fn a_scale_has_no_labels_and_its_own_schema() {
+    let world = world().await;
+    let mut labeled = deployment("w");
+    labeled["metadata"]["labels"] = json!({"skip": "yes"});
+    world.create("deployments", labeled).await.unwrap();
+    let spec = json!({"matchConstraints": matching("deployments/scale"), "reinvocationPolicy": "Never",
+        "mutations": [applied("spec: Object.spec{replicas: 7}")]});
+    let selector = json!({"matchExpressions": [{"key": "skip", "operator": "DoesNotExist"}]});
+    bind(&world, "mutating", "p", spec, json!({"matchResources": {"objectSelector": selector}})).await;
+    let scale = at("deployments", "w").subresource("scale");
+    assert_eq!(world.merge(&scale, json!({"spec": {"replicas": 3}})).await.unwrap()["spec"]["replicas"], 7);
 }
