@@ -96,7 +96,10 @@ pub(super) async fn create_object(
         let mut mutated = write.mutate(Operation::Create, None, draft).await?;
         mutated.unparsed = apart.unwrap_or_default();
         if let Some(prefix) = prefix.as_ref().filter(|_| meta::name(mutated.object()).is_empty()) {
-            set(mutated.object_mut(), &["metadata", "name"], generate_name(prefix));
+            // Admission may have changed the prefix.
+            let changed = mutated.object().at("/metadata/generateName").and_then(Value::as_str);
+            let name = generate_name(changed.unwrap_or(prefix));
+            set(mutated.object_mut(), &["metadata", "name"], name);
         }
         metadata::begin(row, &now, mutated.object_mut());
         let target = Target { name: meta::name(mutated.object()).to_owned(), ..target.clone() };

@@ -448,3 +448,17 @@ async fn a_scale_has_no_labels_and_its_own_schema() {
     let scale = at("deployments", "w").subresource("scale");
     assert_eq!(world.merge(&scale, json!({"spec": {"replicas": 3}})).await.unwrap()["spec"]["replicas"], 7);
 }
+
+#[tokio::test]
+async fn a_mutation_can_rename_a_new_object() {
+    for field in ["name", "generateName"] {
+        let world = world().await;
+        let rename = applied(&format!("metadata: Object.metadata{{{field}: 'new'}}"));
+        let spec = json!({"reinvocationPolicy": "Never", "mutations": [rename]});
+        bind(&world, "mutating", "p", spec, json!({})).await;
+        let created = world.create("configmaps", json!({"metadata": {field: "old"}})).await.unwrap();
+        let name = api::meta::name(&created);
+        assert!(name.starts_with("new"), "{name}");
+        world.get("configmaps", name).await.unwrap();
+    }
+}

@@ -187,8 +187,15 @@ impl<'a> Subject<'a> {
         versioned: Value,
     ) -> Result<Value, Status> {
         let request = self.request;
+        let is_new = request.operation() == Operation::Create && request.subresource().is_empty();
+        let name = Some(meta::name(&versioned).to_owned()).filter(|name| is_new && !name.is_empty());
         let taken = request.convert_back(self.row(named), before, versioned).await;
-        taken.map_err(|why| Status::internal(why.message))
+        let mut taken = taken.map_err(|why| Status::internal(why.message))?;
+        // Unlike a plugin, a webhook or policy may rename a new object.
+        if let Some(name) = name.filter(|_| request.stores_object()) {
+            crate::tree::set(&mut taken, &["metadata", "name"], name);
+        }
+        Ok(taken)
     }
 
     /// Builds the review inputs, leaving `uid` empty.
