@@ -523,6 +523,10 @@ pub const USAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// whole list.
 pub const WEBHOOK_RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
+/// Maximum retries of a webhook call that gets a `Retry-After` header, as upstream. They count toward the
+/// webhook's timeout.
+pub const WEBHOOK_RETRIES_MAX: usize = 10;
+
 /// Maximum cached webhook clients, as upstream. Each has a connection pool for one endpoint.
 pub const WEBHOOK_CLIENTS_MAX: usize = 200;
 

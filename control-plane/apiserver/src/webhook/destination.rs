@@ -50,8 +50,9 @@ impl Destination {
             return Ok(Self { authority, path: path(&text("path")), service: Some(service), bundle });
         }
         let url = config.get("url").and_then(Value::as_str).unwrap_or_default();
-        let rest = match url.split_once("://") {
-            Some(("https", rest)) => rest,
+        // Validation accepts an empty query or fragment.
+        let rest = match url.trim_end_matches(['?', '#']).split_once("://") {
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("https") => rest,
             Some((scheme, _)) => return Err(format!("unsupported protocol scheme {scheme:?}")),
             None => return Err("webhook configuration must have either service or URL".into()),
         };
@@ -65,9 +66,17 @@ impl Destination {
     }
 }
 
-/// Normalizes a path like upstream's client: one slash before each segment, and no trailing slash.
+/// Normalizes a path like upstream's client: one slash before each segment, and no trailing slash or dot
+/// segments.
 fn path(text: &str) -> String {
-    let segments: Vec<&str> = text.split('/').filter(|segment| !segment.is_empty()).collect();
+    let mut segments = Vec::new();
+    for segment in text.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => _ = segments.pop(),
+            _ => segments.push(segment),
+        }
+    }
     format!("/{}", segments.join("/"))
 }
 
@@ -86,6 +95,7 @@ mod tests {
             ),
             (json!({"service": {"name": "s", "namespace": "d"}}), "https://s.d.svc:443/?timeout=10s"),
             (json!({"url": "https://h.io/x"}), "https://h.io/x?timeout=10s"),
+            (json!({"url": "HTTPS://h.io/a/.././x?"}), "https://h.io/x?timeout=10s"),
             (json!({"url": "https://h.io:1"}), "https://h.io:1/?timeout=10s"),
             (json!({"url": "http://h.io"}), "unsupported protocol scheme \"http\""),
             (json!({}), "webhook configuration must have either service or URL"),

@@ -86,14 +86,22 @@ impl Caller {
         let unreachable = |why: String| CallError::Unreachable { url: url.to_owned(), why };
         let client = self.client(destination).map_err(unreachable)?;
         let _permit = client.permits.acquire().await.expect("the semaphore is never closed");
-        let request = Request::post(url)
-            .header(header::CONTENT_TYPE, JSON)
-            .header(header::ACCEPT, JSON)
-            .header(header::USER_AGENT, "kube-apiserver-admission")
-            .body(http_client::full(body))
-            .map_err(|why| unreachable(why.to_string()))?;
-        let response =
-            client.http.request(request).await.map_err(|why| unreachable(failure::explain(&why)))?;
+        let mut retries = 0;
+        let response = loop {
+            let request = Request::post(url)
+                .header(header::CONTENT_TYPE, JSON)
+                .header(header::ACCEPT, JSON)
+                .header(header::USER_AGENT, "kube-apiserver-admission")
+                .body(http_client::full(body.clone()))
+                .map_err(|why| unreachable(why.to_string()))?;
+            let response =
+                client.http.request(request).await.map_err(|why| unreachable(failure::explain(&why)))?;
+            match retry_after(&response).filter(|_| retries < limits::WEBHOOK_RETRIES_MAX) {
+                Some(delay) => tokio::time::sleep(delay).await,
+                None => break response,
+            }
+            retries += 1;
+        };
         let code = response.status().as_u16();
         let body = http_client::read(response.into_body(), limits::WEBHOOK_RESPONSE_BYTES_MAX).await;
         let body = body.map_err(|why| {
@@ -107,6 +115,12 @@ impl Caller {
             Err(CallError::Refused(failure::of_status(code, &body)))
         }
     }
+}
+
+/// Returns the delay after which an overloaded webhook asks to be called again.
+fn retry_after<B>(response: &http::Response<B>) -> Option<Duration> {
+    let seconds: u32 = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    matches!(response.status().as_u16(), 429 | 500..).then(|| Duration::from_secs(seconds.into()))
 }
 
 #[async_trait]

@@ -1,6 +1,12 @@
 //! Admission webhook integration tests: TLS, CA bundles and timeouts.
 
-use std::net::SocketAddr;
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -138,4 +144,25 @@ async fn a_webhook_is_told_the_shorter_of_its_own_timeout_and_the_timeout_of_the
         let seconds: u64 = query.trim_start_matches("timeout=").trim_end_matches('s').parse().unwrap();
         assert!(expected.contains(&seconds), "{timeout}: {query}");
     }
+}
+
+#[tokio::test]
+async fn a_webhook_that_sends_retry_after_is_called_again() {
+    let cluster = Cluster::start().await;
+    let issued = cluster.authority.issue_server("webhook", &[], &[], &[[127, 0, 0, 1].into()]).unwrap();
+    let calls = Arc::new(AtomicUsize::new(0));
+    let respond = move |request: Request<Incoming>, _: usize| {
+        let is_busy = calls.fetch_add(1, Ordering::Relaxed) < 2;
+        async move {
+            let busy = Response::builder().status(429).header("retry-after", "0").body(Full::default());
+            judge(request).await.map(|verdict| if is_busy { busy.unwrap() } else { verdict })
+        }
+    };
+    let address = https::serve(&issued, None, respond).await;
+    let mut patient = configuration("a", address, Some(cluster.authority.certificate()));
+    patient["webhooks"][0]["timeoutSeconds"] = 30.into();
+    let mut admin = cluster.admin().await;
+    admin.create(CONFIGURATIONS, &patient).await;
+    admin.get(CONFIGURATIONS).await;
+    assert_eq!(admin.post(MAPS, &named("ConfigMap", "bad")).await.code, 400);
 }

@@ -165,7 +165,12 @@ fn url(path: &str, url: &str, causes: &mut Vec<Cause>) {
     let authority = if scheme.is_empty() { "" } else { rest.split('/').next().unwrap_or_default() };
     let (user, host) =
         authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
-    if scheme != "https" {
+    let port = host.rsplit(']').next().unwrap_or_default().rsplit_once(':').unwrap_or_default().1;
+    if host.contains(' ') || url.contains(char::is_control) || !port.bytes().all(|byte| byte.is_ascii_digit())
+    {
+        refuse(url, &format!("url must be a valid URL{FORM}"));
+    }
+    if !scheme.eq_ignore_ascii_case("https") {
         refuse(scheme, &format!("'https' is the only allowed URL scheme{FORM}"));
     }
     if host.is_empty() {
@@ -288,6 +293,11 @@ mod tests {
         };
         for (webhook, fault) in [
             (with("timeoutSeconds", json!(10)), ""),
+            (with("clientConfig", json!({"url": "HTTPS://[::1]/p"})), ""),
+            (
+                with("clientConfig", json!({"url": "https://h:x"})),
+                "webhooks[0].clientConfig.url: Invalid value: \"https://h:x\": url must be a valid URL; desired format: https://host[/path]",
+            ),
             (
                 with("name", json!("a.b")),
                 "webhooks[0].name: Invalid value: \"a.b\": should be a domain with at least three segments separated by dots",

@@ -172,21 +172,21 @@ pub(super) struct WebhookResponse {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct ReviewResponse {
-    kind: String,
-    api_version: String,
+    kind: Option<String>,
+    api_version: Option<String>,
     response: Option<Response>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Response {
-    uid: String,
-    allowed: bool,
+    uid: Option<String>,
+    allowed: Option<bool>,
     status: Option<Value>,
     patch: Option<String>,
     patch_type: Option<String>,
-    audit_annotations: Option<BTreeMap<String, String>>,
-    warnings: Option<Vec<String>>,
+    audit_annotations: Option<BTreeMap<String, Option<String>>>,
+    warnings: Option<Vec<Option<String>>>,
 }
 
 /// Parses and validates the response to the request with this `uid`.
@@ -201,15 +201,20 @@ pub(super) fn read(
     let patch = match response.patch.as_deref() {
         None | Some("") => None,
         Some(text) => {
+            // Some encoders wrap lines, which Go's decoder accepts.
+            let text = text.replace(['\r', '\n'], "");
             Some(STANDARD.decode(text).map_err(|why| format!("illegal base64 data in patch: {why}"))?)
         }
     };
+    let allowed = response.allowed.unwrap_or_default();
     let patch = match version {
         Version::V1 => {
-            if response.uid != uid {
-                return Err(format!("expected response.uid={uid:?}, got {:?}", response.uid));
+            let answered = response.uid.unwrap_or_default();
+            if answered != uid {
+                return Err(format!("expected response.uid={uid:?}, got {answered:?}"));
             }
-            let declared = GroupVersionKind::from_api_version(&reply.api_version, &reply.kind);
+            let (api_version, kind) = (reply.api_version.unwrap_or_default(), reply.kind.unwrap_or_default());
+            let declared = GroupVersionKind::from_api_version(&api_version, &kind);
             let expected = version.kind();
             if declared != expected {
                 return Err(format!(
@@ -218,17 +223,18 @@ pub(super) fn read(
                     format_kind(&declared)
                 ));
             }
-            check_patch(patch, response.patch_type.as_deref(), mutating)?
+            check_patch(patch, response.patch_type.as_deref(), mutating, allowed)?
         }
         // `v1beta1` responses are not validated. A patch from a validating webhook is dropped.
         Version::V1Beta1 => patch.filter(|_| mutating),
     };
+    let audit = response.audit_annotations.into_iter().flatten();
     Ok(WebhookResponse {
-        allowed: response.allowed,
+        allowed,
         result: response.status.filter(|status| !status.is_null()),
         patch,
-        warnings: response.warnings.unwrap_or_default(),
-        audit: response.audit_annotations.unwrap_or_default(),
+        warnings: response.warnings.into_iter().flatten().flatten().collect(),
+        audit: audit.map(|(key, value)| (key, value.unwrap_or_default())).collect(),
     })
 }
 
@@ -236,6 +242,7 @@ fn check_patch(
     patch: Option<Vec<u8>>,
     patch_type: Option<&str>,
     mutating: bool,
+    allowed: bool,
 ) -> Result<Option<Vec<u8>>, String> {
     let why = match (&patch, patch_type, mutating) {
         (Some(_), _, false) => "validating webhook may not return response.patch",
@@ -243,7 +250,7 @@ fn check_patch(
         (Some(_), None, true) => "webhook returned response.patch but not response.patchType",
         (None, Some(_), true) => "webhook returned response.patchType but not response.patch",
         (Some(_), Some(""), true) => "webhook returned invalid response.patchType of \"\"",
-        (Some(_), Some(other), true) if other != JSON_PATCH => {
+        (Some(_), Some(other), true) if allowed && other != JSON_PATCH => {
             return Err(format!("unsupported patch type {other:?}"));
         }
         (None, None, _) | (Some(_), Some(_), true) => return Ok(patch),
@@ -337,6 +344,9 @@ mod tests {
                 "",
             ),
             (false, review(json!({"uid": "u", "allowed": true})), ""),
+            (false, review(json!({"uid": "u", "allowed": null, "warnings": [null]})), ""),
+            (true, review(json!({"uid": "u", "patch": "W1\n0=\n", "patchType": "JSONPatch"})), ""),
+            (true, review(json!({"uid": "u", "allowed": false, "patch": patch, "patchType": "Other"})), ""),
             (false, review(json!(null)), "webhook response was absent"),
             (false, review(json!({"uid": "v"})), "expected response.uid=\"u\", got \"v\""),
             (
@@ -388,5 +398,7 @@ mod tests {
             let status = refusal("w", result.as_ref());
             assert_eq!((status.code, status.reason, status.message.as_str()), (code, reason, message));
         }
+        let causes = json!({"details": {"causes": [{"message": "a"}, {"reason": "Custom", "message": "b"}]}});
+        assert_eq!(refusal("w", Some(&causes)).details.unwrap().causes.len(), 2);
     }
 }
