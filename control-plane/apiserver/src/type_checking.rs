@@ -4,6 +4,8 @@
 //! Type checking only produces warnings, because policies are evaluated with dynamic types. It runs once per
 //! `metadata.generation` of a policy.
 
+use std::collections::BTreeMap;
+
 use api::{GroupVersionKind, GroupVersionResource};
 use expressions::Type;
 use registry::{Registry, Resource};
@@ -12,7 +14,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::reconcile;
 
-/// Maximum kinds that one policy is checked against, as upstream.
+/// Maximum kinds of one rule that a policy is checked against, as upstream. Later rules are skipped once a
+/// rule has this many.
 const KINDS_MAX: usize = 10;
 
 /// Runs the controller until shutdown.
@@ -42,16 +45,22 @@ pub async fn follow(registry: Registry, shutdown: CancellationToken) {
 /// Returns the type warnings for a policy spec. Rules with wildcards are skipped.
 fn check(registry: &Registry, spec: &Value) -> Vec<Value> {
     let rules = spec["matchConstraints"]["resourceRules"].as_array().map_or(&[][..], Vec::as_slice);
-    let is_named = |row: &Resource| {
-        let names = [("apiGroups", &row.group), ("apiVersions", &row.version), ("resources", &row.plural)];
-        let has = |list: &Value, name: &str| {
-            list.as_array().is_some_and(|list| list.iter().any(|item| item == name))
-        };
-        rules.iter().any(|rule| names.iter().all(|(field, name)| has(&rule[*field], name)))
-    };
     let catalog = registry.catalog();
-    let named = catalog.rows().iter().filter(|row| is_named(row)).take(KINDS_MAX);
-    let kinds: Vec<_> = named.filter_map(|row| Some((row.gvk(), type_of(registry, row)?))).collect();
+    let mut named = BTreeMap::new();
+    for rule in rules {
+        let has = |field: &str, name: &str| {
+            rule[field].as_array().is_some_and(|list| list.iter().any(|item| item == name))
+        };
+        let rows = catalog.rows().iter().filter(|row| {
+            has("apiGroups", &row.group) && has("apiVersions", &row.version) && has("resources", &row.plural)
+        });
+        let rows: Vec<_> = rows.take(KINDS_MAX).collect();
+        named.extend(rows.iter().map(|&row| ((&row.group, &row.version, &row.kind), row)));
+        if rows.len() == KINDS_MAX {
+            break;
+        }
+    }
+    let kinds: Vec<_> = named.values().filter_map(|row| Some((row.gvk(), type_of(registry, row)?))).collect();
     let text = |field: &str| spec["paramKind"][field].as_str().unwrap_or_default();
     let parameters = catalog.by_kind(&GroupVersionKind::from_api_version(text("apiVersion"), text("kind")));
     registry::type_warnings(
