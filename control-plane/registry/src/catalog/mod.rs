@@ -21,7 +21,7 @@ use serde_json::Value;
 pub(crate) use self::write_rules::{Action, WriteRule};
 use crate::{
     Apis,
-    strategy::{self, Selectable, StrategyRef},
+    strategy::{Selectable, StrategyRef},
 };
 
 /// A subresource of a resource.
@@ -354,8 +354,7 @@ impl rows::Row {
             verbs: to_strings(sub.verbs),
         });
         let (stored_group, stored_version) = self.stored.unwrap_or((group, version));
-        let strategy = strategy::of(group, self.plural);
-        let selectable: Arc<[Selectable]> = strategy.selectable().into();
+        let selectable: Arc<[Selectable]> = self.strategy.selectable().into();
         let location = self.is_stored().then(|| {
             let kind = GroupVersionKind::new(stored_group, stored_version, self.kind);
             StorageLocation::new(kind, prefix(stored_group, self.plural), Arc::clone(&selectable))
@@ -378,7 +377,7 @@ impl rows::Row {
             scale: None,
             columns: Vec::new(),
             deprecation: self.deprecation.map(str::to_owned),
-            strategy: StrategyRef::Builtin(strategy),
+            strategy: StrategyRef::Builtin(self.strategy),
             schema: Schema::builtin_at(&GroupVersionKind::new(group, version, self.kind), served),
             rules: self.rules,
         }

@@ -9,8 +9,14 @@ use super::WriteRule::{
     LateGeneration, NoPropagation, ParsedWhole, Posts, Registration, ReturnsDeleted, StatusKeepsLabels,
     StatusKeepsOwners, StatusOnly,
 };
+use crate::strategy::{
+    Immutable, SelectsNodes, Strategy, admission_policy, autoscaler, certificates, config, cronjob,
+    definition, devices, endpoints, event, flow_control, limit_range, misc, namespace, networking, node, pod,
+    pod_template, rbac, resource_quota, service, service_cidr, signing_request, storage, storage_driver,
+    storage_migration, webhook, workload,
+};
 
-/// The discovery information, routing and write rules of a built-in resource.
+/// The discovery information, routing, strategy and write rules of a built-in resource.
 pub(super) struct Row {
     pub(super) group: &'static str,
     pub(super) version: &'static str,
@@ -21,6 +27,7 @@ pub(super) struct Row {
     pub(super) categories: &'static [&'static str],
     pub(super) verbs: &'static [&'static str],
     pub(super) subresources: &'static [Sub],
+    pub(super) strategy: &'static dyn Strategy,
     pub(super) rules: &'static [WriteRule],
     /// The warning for every request, if the resource is deprecated.
     pub(super) deprecation: Option<&'static str>,
@@ -59,6 +66,10 @@ impl Row {
     }
     const fn subs(mut self, subresources: &'static [Sub]) -> Self {
         self.subresources = subresources;
+        self
+    }
+    const fn strategy(mut self, strategy: &'static dyn Strategy) -> Self {
+        self.strategy = strategy;
         self
     }
     const fn rules(mut self, rules: &'static [WriteRule]) -> Self {
@@ -111,6 +122,7 @@ const fn row(
         categories: &[],
         verbs: ALL,
         subresources: &[],
+        strategy: &Immutable(&[]),
         rules: &[],
         deprecation: None,
         stored: None,
@@ -163,31 +175,43 @@ pub(super) static ROWS: &[Row] = &[
         .short(&["cs"])
         .deprecated("v1 ComponentStatus is deprecated in v1.19+")
         .verbs(READ),
-    namespaced("", "v1", "ConfigMap", "configmaps").short(&["cm"]),
+    namespaced("", "v1", "ConfigMap", "configmaps").strategy(&config::ConfigMap).short(&["cm"]),
     namespaced("", "v1", "Endpoints", "endpoints")
+        .strategy(&endpoints::Endpoints)
         .short(&["ep"])
         .deprecated("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice")
         .rules(&[CreateOnUpdate]),
-    namespaced("", "v1", "Event", "events").short(&["ev"]).rules(&[CreateOnUpdate, NoPropagation]),
-    namespaced("", "v1", "LimitRange", "limitranges").short(&["limits"]).rules(&[CreateOnUpdate]),
+    namespaced("", "v1", "Event", "events")
+        .strategy(&event::Event { is_strict: false })
+        .short(&["ev"])
+        .rules(&[CreateOnUpdate, NoPropagation]),
+    namespaced("", "v1", "LimitRange", "limitranges")
+        .strategy(&limit_range::LimitRange)
+        .short(&["limits"])
+        .rules(&[CreateOnUpdate]),
     cluster("", "v1", "Namespace", "namespaces")
+        .strategy(&namespace::Namespace)
         .short(&["ns"])
         .verbs(NO_COLLECTION)
         .subs(&[own("finalize", &["update"]), own("status", WRITE)])
         .rules(&[ReturnsDeleted]),
     cluster("", "v1", "Node", "nodes")
+        .strategy(&node::Node)
         .short(&["no"])
         .subs(&[sub("proxy", "v1", "NodeProxyOptions", PROXY), own("status", WRITE)])
         .rules(&[Registration, ParsedWhole]),
     namespaced("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims")
+        .strategy(&storage::PersistentVolumeClaim)
         .short(&["pvc"])
         .subs(STATUS)
         .rules(&[ReturnsDeleted]),
     cluster("", "v1", "PersistentVolume", "persistentvolumes")
+        .strategy(&storage::PersistentVolume)
         .short(&["pv"])
         .subs(STATUS)
         .rules(&[ReturnsDeleted]),
     namespaced("", "v1", "Pod", "pods")
+        .strategy(&pod::Pod)
         .short(&["po"])
         .all()
         .subs(&[
@@ -209,53 +233,68 @@ pub(super) static ROWS: &[Row] = &[
             Posts("binding", Action::Bind),
             Posts("eviction", Action::Evict),
         ]),
-    namespaced("", "v1", "PodTemplate", "podtemplates").rules(&[Generation, ReturnsDeleted, AnyLaterPrefix]),
+    namespaced("", "v1", "PodTemplate", "podtemplates").strategy(&pod_template::PodTemplate).rules(&[
+        Generation,
+        ReturnsDeleted,
+        AnyLaterPrefix,
+    ]),
     namespaced("", "v1", "ReplicationController", "replicationcontrollers")
+        .strategy(&workload::Workload { kind: workload::Kind::ReplicationController })
         .short(&["rc"])
         .all()
         .subs(SCALED)
         .rules(&[Generation]),
     namespaced("", "v1", "ResourceQuota", "resourcequotas")
+        .strategy(&resource_quota::ResourceQuota)
         .short(&["quota"])
         .subs(STATUS)
         .rules(&[ReturnsDeleted, AnyLaterPrefix]),
-    namespaced("", "v1", "Secret", "secrets"),
+    namespaced("", "v1", "Secret", "secrets").strategy(&config::Secret),
     namespaced("", "v1", "ServiceAccount", "serviceaccounts")
+        .strategy(&misc::ServiceAccount)
         .short(&["sa"])
         .subs(&[sub("token", "authentication.k8s.io/v1", "TokenRequest", CREATE)])
         .rules(&[ReturnsDeleted]),
     namespaced("", "v1", "Service", "services")
+        .strategy(&service::Service)
         .short(&["svc"])
         .all()
         .subs(&[sub("proxy", "v1", "ServiceProxyOptions", PROXY), own("status", WRITE)])
         .rules(&[ReturnsDeleted, AnyLaterPrefix, CreateOnUpdate, DeletesEndpoints]),
     cluster("apiregistration.k8s.io", "v1", "APIService", "apiservices")
+        .strategy(&misc::ApiService)
         .category(&["api-extensions"])
         .subs(STATUS)
         .rules(&[AnyFinalizer, StatusOnly]),
-    namespaced("apps", "v1", "ControllerRevision", "controllerrevisions").rules(&[AnyLaterPrefix]),
+    namespaced("apps", "v1", "ControllerRevision", "controllerrevisions")
+        .strategy(&Immutable(&["data"]))
+        .rules(&[AnyLaterPrefix]),
     namespaced("apps", "v1", "DaemonSet", "daemonsets")
+        .strategy(&workload::Workload { kind: workload::Kind::DaemonSet })
         .short(&["ds"])
         .all()
         .subs(STATUS)
         .rules(&[Generation, AnyLaterPrefix]),
-    namespaced("apps", "v1", "Deployment", "deployments").short(&["deploy"]).all().subs(SCALED).rules(&[
-        Generation,
-        AnnotationGeneration,
-        AnyLaterPrefix,
-        StatusKeepsLabels,
-    ]),
+    namespaced("apps", "v1", "Deployment", "deployments")
+        .strategy(&workload::Workload { kind: workload::Kind::Deployment })
+        .short(&["deploy"])
+        .all()
+        .subs(SCALED)
+        .rules(&[Generation, AnnotationGeneration, AnyLaterPrefix, StatusKeepsLabels]),
     namespaced("apps", "v1", "ReplicaSet", "replicasets")
+        .strategy(&workload::Workload { kind: workload::Kind::ReplicaSet })
         .short(&["rs"])
         .all()
         .subs(SCALED)
         .rules(&[Generation, AnyLaterPrefix]),
     namespaced("apps", "v1", "StatefulSet", "statefulsets")
+        .strategy(&workload::Workload { kind: workload::Kind::StatefulSet })
         .short(&["sts"])
         .all()
         .subs(SCALED)
         .rules(&[Generation, AnyLaterPrefix]),
     namespaced("events.k8s.io", "v1", "Event", "events")
+        .strategy(&event::Event { is_strict: true })
         .short(&["ev"])
         .stored_as("", "v1")
         .rules(&[CreateOnUpdate, NoPropagation]),
@@ -266,120 +305,172 @@ pub(super) static ROWS: &[Row] = &[
     cluster(AUTHZ, "v1", "SelfSubjectRulesReview", "selfsubjectrulesreviews").verbs(CREATE),
     cluster(AUTHZ, "v1", "SubjectAccessReview", "subjectaccessreviews").verbs(CREATE),
     namespaced("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
+        .strategy(&autoscaler::Autoscaler)
         .short(&["hpa"])
         .all()
         .subs(STATUS)
         .rules(&[Generation, AnyLaterPrefix]),
     namespaced("autoscaling", "v1", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
+        .strategy(&autoscaler::Autoscaler)
         .short(&["hpa"])
         .all()
         .subs(STATUS)
         .stored_as("autoscaling", "v2")
         .rules(&[Generation, AnyLaterPrefix]),
     namespaced("batch", "v1", "CronJob", "cronjobs")
+        .strategy(&cronjob::CronJob)
         .short(&["cj"])
         .all()
         .subs(STATUS)
         .rules(&[Generation, AnyLaterPrefix]),
-    namespaced("batch", "v1", "Job", "jobs").all().subs(STATUS).rules(&[Generation]),
+    namespaced("batch", "v1", "Job", "jobs")
+        .strategy(&workload::Workload { kind: workload::Kind::Job })
+        .all()
+        .subs(STATUS)
+        .rules(&[Generation]),
     cluster("certificates.k8s.io", "v1", "CertificateSigningRequest", "certificatesigningrequests")
+        .strategy(&signing_request::SigningRequest)
         .short(&["csr"])
         .subs(&[own("approval", WRITE), own("status", WRITE)]),
     cluster("certificates.k8s.io", "v1", "ClusterTrustBundle", "clustertrustbundles")
+        .strategy(&certificates::TrustBundle)
         .since(V1_37)
         .rules(&[ConditionalUpdate]),
     namespaced("certificates.k8s.io", "v1", "PodCertificateRequest", "podcertificaterequests")
+        .strategy(&certificates::PodRequest)
         .subs(STATUS)
         .since(V1_37)
         .rules(&[ConditionalUpdate, StatusOnly]),
-    namespaced(NET, "v1", "Ingress", "ingresses").short(&["ing"]).subs(STATUS).rules(&[Generation]),
-    cluster(NET, "v1", "IngressClass", "ingressclasses").rules(&[Generation]),
-    cluster(NET, "v1", "IPAddress", "ipaddresses").short(&["ip"]),
-    namespaced(NET, "v1", "NetworkPolicy", "networkpolicies").short(&["netpol"]).rules(&[Generation]),
-    cluster(NET, "v1", "ServiceCIDR", "servicecidrs").subs(STATUS).rules(&[StatusOnly]),
+    namespaced(NET, "v1", "Ingress", "ingresses")
+        .strategy(&networking::Ingress)
+        .short(&["ing"])
+        .subs(STATUS)
+        .rules(&[Generation]),
+    cluster(NET, "v1", "IngressClass", "ingressclasses")
+        .strategy(&Immutable(&["spec.controller"]))
+        .rules(&[Generation]),
+    cluster(NET, "v1", "IPAddress", "ipaddresses").strategy(&misc::IpAddress).short(&["ip"]),
+    namespaced(NET, "v1", "NetworkPolicy", "networkpolicies")
+        .strategy(&networking::NetworkPolicy)
+        .short(&["netpol"])
+        .rules(&[Generation]),
+    cluster(NET, "v1", "ServiceCIDR", "servicecidrs")
+        .strategy(&service_cidr::ServiceCidr)
+        .subs(STATUS)
+        .rules(&[StatusOnly]),
     namespaced("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets")
+        .strategy(&misc::DisruptionBudget)
         .short(&["pdb"])
         .subs(STATUS)
         .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
-    cluster(RBAC, "v1", "ClusterRoleBinding", "clusterrolebindings").rules(&[CreateOnUpdate]),
-    cluster(RBAC, "v1", "ClusterRole", "clusterroles").rules(&[CreateOnUpdate]),
-    namespaced(RBAC, "v1", "RoleBinding", "rolebindings").rules(&[CreateOnUpdate]),
-    namespaced(RBAC, "v1", "Role", "roles").rules(&[CreateOnUpdate]),
-    cluster(STORAGE, "v1", "CSIDriver", "csidrivers").rules(&[
+    cluster(RBAC, "v1", "ClusterRoleBinding", "clusterrolebindings")
+        .strategy(&rbac::Binding)
+        .rules(&[CreateOnUpdate]),
+    cluster(RBAC, "v1", "ClusterRole", "clusterroles").strategy(&rbac::Role).rules(&[CreateOnUpdate]),
+    namespaced(RBAC, "v1", "RoleBinding", "rolebindings").strategy(&rbac::Binding).rules(&[CreateOnUpdate]),
+    namespaced(RBAC, "v1", "Role", "roles").strategy(&rbac::Role).rules(&[CreateOnUpdate]),
+    cluster(STORAGE, "v1", "CSIDriver", "csidrivers").strategy(&storage_driver::CsiDriver).rules(&[
         ConditionalUpdate,
         ReturnsDeleted,
         LateGeneration,
     ]),
-    cluster(STORAGE, "v1", "CSINode", "csinodes").rules(&[ConditionalUpdate, ReturnsDeleted]),
-    namespaced(STORAGE, "v1", "CSIStorageCapacity", "csistoragecapacities").rules(&[ConditionalUpdate]),
-    cluster(STORAGE, "v1", "StorageClass", "storageclasses").short(&["sc"]).rules(&[ReturnsDeleted]),
-    cluster(STORAGE, "v1", "VolumeAttachment", "volumeattachments").subs(STATUS).rules(&[
-        ConditionalUpdate,
-        ReturnsDeleted,
-        StatusOnly,
-    ]),
+    cluster(STORAGE, "v1", "CSINode", "csinodes")
+        .strategy(&storage_driver::CsiNode)
+        .rules(&[ConditionalUpdate, ReturnsDeleted]),
+    namespaced(STORAGE, "v1", "CSIStorageCapacity", "csistoragecapacities")
+        .strategy(&SelectsNodes {
+            immutable: Immutable(&["nodeTopology", "storageClassName"]),
+            labels: &["nodeTopology.matchExpressions.*.key", "nodeTopology.matchLabels"],
+        })
+        .rules(&[ConditionalUpdate]),
+    cluster(STORAGE, "v1", "StorageClass", "storageclasses")
+        .strategy(&storage::StorageClass)
+        .short(&["sc"])
+        .rules(&[ReturnsDeleted]),
+    cluster(STORAGE, "v1", "VolumeAttachment", "volumeattachments")
+        .strategy(&storage_driver::VolumeAttachment)
+        .subs(STATUS)
+        .rules(&[ConditionalUpdate, ReturnsDeleted, StatusOnly]),
     cluster(STORAGE, "v1", "VolumeAttributesClass", "volumeattributesclasses")
+        .strategy(&storage::VolumeAttributesClass)
         .short(&["vac"])
         .rules(&[ReturnsDeleted]),
     cluster(REG, "v1", "MutatingAdmissionPolicy", "mutatingadmissionpolicies")
+        .strategy(&admission_policy::Policy { mutates: true })
         .category(&["api-extensions"])
         .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
     cluster(REG, "v1", "MutatingAdmissionPolicyBinding", "mutatingadmissionpolicybindings")
+        .strategy(&admission_policy::Binding { mutates: true })
         .category(&["api-extensions"])
         .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
     cluster(REG, "v1", "MutatingWebhookConfiguration", "mutatingwebhookconfigurations")
+        .strategy(&webhook::WebhookConfiguration)
         .category(&["api-extensions"])
         .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
     cluster(REG, "v1", "ValidatingAdmissionPolicy", "validatingadmissionpolicies")
+        .strategy(&admission_policy::Policy { mutates: false })
         .category(&["api-extensions"])
         .subs(STATUS)
         .rules(&[Generation, ConditionalUpdate, AnyFinalizer, StatusOnly]),
     cluster(REG, "v1", "ValidatingAdmissionPolicyBinding", "validatingadmissionpolicybindings")
+        .strategy(&admission_policy::Binding { mutates: false })
         .category(&["api-extensions"])
         .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
     cluster(REG, "v1", "ValidatingWebhookConfiguration", "validatingwebhookconfigurations")
+        .strategy(&webhook::WebhookConfiguration)
         .category(&["api-extensions"])
         .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
     cluster("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "customresourcedefinitions")
+        .strategy(&definition::Definition)
         .short(&["crd", "crds"])
         .category(&["api-extensions"])
         .subs(STATUS)
         .rules(&[Generation, ConditionalUpdate, AnyFinalizer, AnyLaterPrefix]),
-    cluster("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses").short(&["pc"]).rules(&[
-        FixedGeneration,
-        AnyLaterPrefix,
-        KeepsSystemObjects,
-    ]),
-    namespaced("coordination.k8s.io", "v1", "Lease", "leases").rules(&[
+    cluster("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses")
+        .strategy(&misc::PriorityClass)
+        .short(&["pc"])
+        .rules(&[FixedGeneration, AnyLaterPrefix, KeepsSystemObjects]),
+    namespaced("coordination.k8s.io", "v1", "Lease", "leases").strategy(&misc::Lease).rules(&[
         ConditionalUpdate,
         CreateOnUpdate,
         AnyFinalizer,
         AnyLaterPrefix,
         Heartbeats,
     ]),
-    cluster("node.k8s.io", "v1", "RuntimeClass", "runtimeclasses").rules(&[
-        ConditionalUpdate,
-        AnyFinalizer,
-        CreateOnUpdate,
-    ]),
+    cluster("node.k8s.io", "v1", "RuntimeClass", "runtimeclasses")
+        .strategy(&SelectsNodes { immutable: Immutable(&["handler"]), labels: &["scheduling.nodeSelector"] })
+        .rules(&[ConditionalUpdate, AnyFinalizer, CreateOnUpdate]),
     namespaced("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices")
+        .strategy(&endpoints::EndpointSlice)
         .rules(&[Generation, LabelGeneration]),
-    cluster(DRA, "v1", "DeviceClass", "deviceclasses").rules(&[Generation, ReturnsDeleted]),
-    cluster(DRA, "v1", "DeviceTaintRule", "devicetaintrules").subs(STATUS).since(V1_37).rules(&[
-        Generation,
-        ReturnsDeleted,
-        StatusOnly,
-    ]),
+    cluster(DRA, "v1", "DeviceClass", "deviceclasses")
+        .strategy(&devices::DeviceClass)
+        .rules(&[Generation, ReturnsDeleted]),
+    cluster(DRA, "v1", "DeviceTaintRule", "devicetaintrules")
+        .strategy(&devices::DeviceTaintRule)
+        .subs(STATUS)
+        .since(V1_37)
+        .rules(&[Generation, ReturnsDeleted, StatusOnly]),
     namespaced(DRA, "v1", "ResourceClaim", "resourceclaims")
+        .strategy(&devices::ResourceClaim)
         .subs(STATUS)
         .rules(&[ReturnsDeleted, StatusOnly]),
-    namespaced(DRA, "v1", "ResourceClaimTemplate", "resourceclaimtemplates").rules(&[ReturnsDeleted]),
-    cluster(DRA, "v1", "ResourceSlice", "resourceslices").rules(&[Generation, ReturnsDeleted]),
-    cluster(FLOW, "v1", "FlowSchema", "flowschemas").subs(STATUS).rules(&[Generation, StatusOnly]),
+    namespaced(DRA, "v1", "ResourceClaimTemplate", "resourceclaimtemplates")
+        .strategy(&devices::ResourceClaimTemplate)
+        .rules(&[ReturnsDeleted]),
+    cluster(DRA, "v1", "ResourceSlice", "resourceslices")
+        .strategy(&devices::ResourceSlice)
+        .rules(&[Generation, ReturnsDeleted]),
+    cluster(FLOW, "v1", "FlowSchema", "flowschemas")
+        .strategy(&flow_control::FlowSchema)
+        .subs(STATUS)
+        .rules(&[Generation, StatusOnly]),
     cluster(FLOW, "v1", "PriorityLevelConfiguration", "prioritylevelconfigurations")
+        .strategy(&flow_control::PriorityLevel)
         .subs(STATUS)
         .rules(&[Generation, StatusOnly]),
     cluster("storagemigration.k8s.io", "v1", "StorageVersionMigration", "storageversionmigrations")
+        .strategy(&storage_migration::Migration)
         .subs(STATUS)
         .since(V1_37)
         .rules(&[StatusOnly, ConditionalUpdate]),

@@ -16,15 +16,15 @@ use super::{
 use crate::policy;
 
 /// The strategy for validating and mutating admission policies.
-pub(super) struct Policy {
+pub(crate) struct Policy {
     /// Whether the kind is MutatingAdmissionPolicy.
-    pub(super) mutates: bool,
+    pub(crate) mutates: bool,
 }
 
 /// The strategy for admission policy bindings.
-pub(super) struct Binding {
+pub(crate) struct Binding {
     /// Whether the kind is MutatingAdmissionPolicyBinding.
-    pub(super) mutates: bool,
+    pub(crate) mutates: bool,
 }
 
 impl Strategy for Policy {

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::tree::{set, set_default};
 
-pub(super) struct Autoscaler;
+pub(crate) struct Autoscaler;
 
 /// Maximum period of a scaling policy in seconds, as upstream.
 const PERIOD_SECONDS_MAX: i64 = 1800;

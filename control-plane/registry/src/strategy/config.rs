@@ -14,9 +14,9 @@ use crate::{
 };
 
 /// The ConfigMap strategy.
-pub(super) struct ConfigMap;
+pub(crate) struct ConfigMap;
 /// The Secret strategy.
-pub(super) struct Secret;
+pub(crate) struct Secret;
 
 const SECRET_FIELDS: &[Selectable] = &[Selectable::text("type", &["type"])];
 const LOCKED: &str = "field is immutable when `immutable` is set";

@@ -16,7 +16,7 @@ use crate::tree::{set, set_default};
 /// Maximum length of a CronJob name. Job names are limited to 63 characters and add an 11-character suffix.
 const NAME_MAX: usize = 52;
 
-pub(super) struct CronJob;
+pub(crate) struct CronJob;
 
 impl Strategy for CronJob {
     fn defaults(&self, object: &mut Value) {

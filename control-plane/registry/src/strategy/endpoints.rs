@@ -12,9 +12,9 @@ use super::{
 use crate::tree::{items_mut, set_default, take};
 
 /// The Endpoints strategy.
-pub(super) struct Endpoints;
+pub(crate) struct Endpoints;
 /// The EndpointSlice strategy.
-pub(super) struct EndpointSlice;
+pub(crate) struct EndpointSlice;
 
 /// Returns why a special-purpose IP cannot be an endpoint. Such addresses refer to the connecting client or
 /// its host, so users who can write endpoints could reach host-local services.

@@ -13,9 +13,9 @@ use crate::{
 };
 
 /// The Event strategy. Events are stored as core `v1`.
-pub(super) struct Event {
+pub(crate) struct Event {
     /// Whether the request uses `events.k8s.io`, which validates more strictly than `v1`.
-    pub(super) is_strict: bool,
+    pub(crate) is_strict: bool,
 }
 
 const FIELDS: &[Selectable] = &[

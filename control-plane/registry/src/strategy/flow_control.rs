@@ -16,7 +16,7 @@ const HASH_BITS: f64 = 60.0;
 const VERBS: [&str; 9] =
     ["create", "delete", "deletecollection", "get", "list", "patch", "proxy", "update", "watch"];
 
-pub(super) struct FlowSchema;
+pub(crate) struct FlowSchema;
 
 impl Strategy for FlowSchema {
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
@@ -174,7 +174,7 @@ fn subject(path: &str, subject: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-pub(super) struct PriorityLevel;
+pub(crate) struct PriorityLevel;
 
 impl Strategy for PriorityLevel {
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {

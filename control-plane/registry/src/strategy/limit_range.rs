@@ -15,7 +15,7 @@ const BOUNDS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitR
 
 /// The LimitRange strategy. For containers, `default` defaults to `max`, and `defaultRequest` to `default` or
 /// else `min`.
-pub(super) struct LimitRange;
+pub(crate) struct LimitRange;
 
 impl Strategy for LimitRange {
     fn defaults(&self, object: &mut Value) {

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::tree::{items_mut, set, set_default};
 
-pub(super) struct Lease;
+pub(crate) struct Lease;
 
 impl Strategy for Lease {
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
@@ -23,7 +23,7 @@ impl Strategy for Lease {
     }
 }
 
-pub(super) struct PriorityClass;
+pub(crate) struct PriorityClass;
 
 impl Strategy for PriorityClass {
     fn defaults(&self, object: &mut Value) {
@@ -62,7 +62,7 @@ impl Strategy for PriorityClass {
     }
 }
 
-pub(super) struct DisruptionBudget;
+pub(crate) struct DisruptionBudget;
 
 impl Strategy for DisruptionBudget {
     fn name_rule(&self) -> NameRule {
@@ -94,7 +94,7 @@ impl Strategy for DisruptionBudget {
     }
 }
 
-pub(super) struct ServiceAccount;
+pub(crate) struct ServiceAccount;
 
 impl Strategy for ServiceAccount {
     /// Keeps only the `name` of each Secret reference, because the Secrets are in the account's own
@@ -116,7 +116,7 @@ impl Strategy for ServiceAccount {
     }
 }
 
-pub(super) struct IpAddress;
+pub(crate) struct IpAddress;
 
 impl Strategy for IpAddress {
     fn name_rule(&self) -> NameRule {
@@ -141,7 +141,7 @@ impl Strategy for IpAddress {
     }
 }
 
-pub(super) struct ApiService;
+pub(crate) struct ApiService;
 
 impl Strategy for ApiService {
     fn name_rule(&self) -> NameRule {

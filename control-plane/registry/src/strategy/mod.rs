@@ -10,51 +10,50 @@ use serde_json::Value;
 
 use crate::{Caller, Options};
 
-mod admission_policy;
-mod autoscaler;
-mod certificates;
+pub(crate) mod admission_policy;
+pub(crate) mod autoscaler;
+pub(crate) mod certificates;
 mod claim_spec;
 pub(crate) mod claims;
 mod conditions;
-mod config;
+pub(crate) mod config;
 mod container;
-mod cronjob;
+pub(crate) mod cronjob;
 pub(crate) mod definition;
-mod devices;
-mod endpoints;
+pub(crate) mod devices;
+pub(crate) mod endpoints;
 pub(crate) mod event;
 pub(crate) mod fields;
-mod flow_control;
+pub(crate) mod flow_control;
 mod image;
 mod job;
 mod label_keys;
-mod limit_range;
-mod misc;
+pub(crate) mod limit_range;
+pub(crate) mod misc;
 pub(crate) mod namespace;
-mod networking;
-mod node;
+pub(crate) mod networking;
+pub(crate) mod node;
 pub(crate) mod pod;
 mod pod_rules;
 pub(crate) mod pod_spec;
-mod pod_template;
-mod rbac;
-mod resource_quota;
+pub(crate) mod pod_template;
+pub(crate) mod rbac;
+pub(crate) mod resource_quota;
 pub(crate) mod rules;
-mod service;
+pub(crate) mod service;
 pub(crate) mod service_cidr;
-mod signing_request;
+pub(crate) mod signing_request;
 pub(crate) mod static_pod;
 pub(crate) mod status;
-mod storage;
-mod storage_driver;
-mod storage_migration;
+pub(crate) mod storage;
+pub(crate) mod storage_driver;
+pub(crate) mod storage_migration;
 mod sysctl;
 pub(crate) mod warnings;
 pub(crate) mod webhook;
-mod workload;
+pub(crate) mod workload;
 
 use claims::Claims;
-use workload::{Kind, Workload};
 
 /// A field that can be used in field selectors.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -291,10 +290,10 @@ impl Deref for StrategyRef {
 }
 
 /// A kind that selects nodes by their labels, and has some immutable fields.
-struct SelectsNodes {
-    immutable: Immutable,
+pub(crate) struct SelectsNodes {
+    pub(crate) immutable: Immutable,
     /// Where the node labels are, as for [`warnings::of_node_labels`].
-    labels: &'static [&'static str],
+    pub(crate) labels: &'static [&'static str],
 }
 
 impl Strategy for SelectsNodes {
@@ -308,96 +307,13 @@ impl Strategy for SelectsNodes {
 }
 
 /// A strategy with default behavior and some immutable fields.
-struct Immutable(&'static [&'static str]);
+pub(crate) struct Immutable(pub(crate) &'static [&'static str]);
 
 impl Strategy for Immutable {
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         for field in self.0 {
             rules::immutable(field, &format!("/{}", field.replace('.', "/")), old, new, causes);
         }
-    }
-}
-
-/// The strategy of a built-in resource.
-pub fn of(group: &str, plural: &str) -> &'static dyn Strategy {
-    match (group, plural) {
-        ("", "pods") => &pod::Pod,
-        ("", "services") => &service::Service,
-        ("", "namespaces") => &namespace::Namespace,
-        ("", "nodes") => &node::Node,
-        ("", "configmaps") => &config::ConfigMap,
-        ("", "secrets") => &config::Secret,
-        ("", "events") => &event::Event { is_strict: false },
-        ("events.k8s.io", "events") => &event::Event { is_strict: true },
-        ("", "endpoints") => &endpoints::Endpoints,
-        ("", "replicationcontrollers") => &Workload { kind: Kind::ReplicationController },
-        ("", "persistentvolumes") => &storage::PersistentVolume,
-        ("", "persistentvolumeclaims") => &storage::PersistentVolumeClaim,
-        ("", "limitranges") => &limit_range::LimitRange,
-        ("", "podtemplates") => &pod_template::PodTemplate,
-        ("", "resourcequotas") => &resource_quota::ResourceQuota,
-        ("", "serviceaccounts") => &misc::ServiceAccount,
-        ("apps", "deployments") => &Workload { kind: Kind::Deployment },
-        ("apps", "replicasets") => &Workload { kind: Kind::ReplicaSet },
-        ("apps", "statefulsets") => &Workload { kind: Kind::StatefulSet },
-        ("apps", "daemonsets") => &Workload { kind: Kind::DaemonSet },
-        ("apps", "controllerrevisions") => &Immutable(&["data"]),
-        ("node.k8s.io", "runtimeclasses") => {
-            &SelectsNodes { immutable: Immutable(&["handler"]), labels: &["scheduling.nodeSelector"] }
-        }
-        ("networking.k8s.io", "ingressclasses") => &Immutable(&["spec.controller"]),
-        ("storage.k8s.io", "csistoragecapacities") => &SelectsNodes {
-            immutable: Immutable(&["nodeTopology", "storageClassName"]),
-            labels: &["nodeTopology.matchExpressions.*.key", "nodeTopology.matchLabels"],
-        },
-        ("autoscaling", "horizontalpodautoscalers") => &autoscaler::Autoscaler,
-        ("batch", "jobs") => &Workload { kind: Kind::Job },
-        ("batch", "cronjobs") => &cronjob::CronJob,
-        ("discovery.k8s.io", "endpointslices") => &endpoints::EndpointSlice,
-        ("coordination.k8s.io", "leases") => &misc::Lease,
-        ("scheduling.k8s.io", "priorityclasses") => &misc::PriorityClass,
-        ("policy", "poddisruptionbudgets") => &misc::DisruptionBudget,
-        ("networking.k8s.io", "ingresses") => &networking::Ingress,
-        ("networking.k8s.io", "networkpolicies") => &networking::NetworkPolicy,
-        ("networking.k8s.io", "ipaddresses") => &misc::IpAddress,
-        ("networking.k8s.io", "servicecidrs") => &service_cidr::ServiceCidr,
-        ("certificates.k8s.io", "certificatesigningrequests") => &signing_request::SigningRequest,
-        ("certificates.k8s.io", "clustertrustbundles") => &certificates::TrustBundle,
-        ("certificates.k8s.io", "podcertificaterequests") => &certificates::PodRequest,
-        ("storagemigration.k8s.io", "storageversionmigrations") => &storage_migration::Migration,
-        ("resource.k8s.io", "devicetaintrules") => &devices::DeviceTaintRule,
-        ("storage.k8s.io", "storageclasses") => &storage::StorageClass,
-        ("storage.k8s.io", "volumeattributesclasses") => &storage::VolumeAttributesClass,
-        ("storage.k8s.io", "csidrivers") => &storage_driver::CsiDriver,
-        ("storage.k8s.io", "csinodes") => &storage_driver::CsiNode,
-        ("storage.k8s.io", "volumeattachments") => &storage_driver::VolumeAttachment,
-        ("flowcontrol.apiserver.k8s.io", "flowschemas") => &flow_control::FlowSchema,
-        ("flowcontrol.apiserver.k8s.io", "prioritylevelconfigurations") => &flow_control::PriorityLevel,
-        ("resource.k8s.io", "deviceclasses") => &devices::DeviceClass,
-        ("resource.k8s.io", "resourceclaims") => &devices::ResourceClaim,
-        ("resource.k8s.io", "resourceclaimtemplates") => &devices::ResourceClaimTemplate,
-        ("resource.k8s.io", "resourceslices") => &devices::ResourceSlice,
-        ("apiregistration.k8s.io", "apiservices") => &misc::ApiService,
-        ("apiextensions.k8s.io", "customresourcedefinitions") => &definition::Definition,
-        ("rbac.authorization.k8s.io", "roles" | "clusterroles") => &rbac::Role,
-        ("rbac.authorization.k8s.io", "rolebindings" | "clusterrolebindings") => &rbac::Binding,
-        (
-            "admissionregistration.k8s.io",
-            "mutatingwebhookconfigurations" | "validatingwebhookconfigurations",
-        ) => &webhook::WebhookConfiguration,
-        ("admissionregistration.k8s.io", "validatingadmissionpolicies") => {
-            &admission_policy::Policy { mutates: false }
-        }
-        ("admissionregistration.k8s.io", "mutatingadmissionpolicies") => {
-            &admission_policy::Policy { mutates: true }
-        }
-        ("admissionregistration.k8s.io", "validatingadmissionpolicybindings") => {
-            &admission_policy::Binding { mutates: false }
-        }
-        ("admissionregistration.k8s.io", "mutatingadmissionpolicybindings") => {
-            &admission_policy::Binding { mutates: true }
-        }
-        _ => &Immutable(&[]),
     }
 }
 

@@ -10,7 +10,7 @@ use super::{
 use crate::tree::{copy, set, set_default, take};
 
 /// The Namespace strategy.
-pub(super) struct Namespace;
+pub(crate) struct Namespace;
 
 const FIELDS: &[Selectable] = &[Selectable::text("status.phase", &["status", "phase"])];
 

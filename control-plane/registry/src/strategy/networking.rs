@@ -13,9 +13,9 @@ use super::{
 use crate::tree::{items_mut, set, set_default};
 
 /// The Ingress strategy.
-pub(super) struct Ingress;
+pub(crate) struct Ingress;
 /// The NetworkPolicy strategy.
-pub(super) struct NetworkPolicy;
+pub(crate) struct NetworkPolicy;
 
 /// The legacy annotation replaced by `ingressClassName`.
 const CLASS: &str = "kubernetes.io/ingress.class";

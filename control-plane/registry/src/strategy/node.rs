@@ -11,7 +11,7 @@ use super::{
 use crate::tree::{set, take};
 
 /// The Node strategy.
-pub(super) struct Node;
+pub(crate) struct Node;
 
 const FIELDS: &[Selectable] = &[Selectable::or("spec.unschedulable", &["spec", "unschedulable"], "false")];
 

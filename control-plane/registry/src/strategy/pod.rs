@@ -15,7 +15,7 @@ use super::{
 use crate::tree::{copy, items_mut, set, set_default, take};
 
 /// The Pod strategy.
-pub(super) struct Pod;
+pub(crate) struct Pod;
 
 const FIELDS: &[Selectable] = &[
     Selectable::text("spec.nodeName", &["spec", "nodeName"]),

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{Strategy, pod_rules, pod_spec, warnings};
 
 /// The PodTemplate strategy.
-pub(super) struct PodTemplate;
+pub(crate) struct PodTemplate;
 
 impl Strategy for PodTemplate {
     fn defaults(&self, object: &mut Value) {

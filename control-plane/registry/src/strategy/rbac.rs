@@ -12,9 +12,9 @@ use crate::tree::{items_mut, set_default};
 const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// The strategy for `Role` and `ClusterRole`.
-pub(super) struct Role;
+pub(crate) struct Role;
 /// The strategy for `RoleBinding` and `ClusterRoleBinding`.
-pub(super) struct Binding;
+pub(crate) struct Binding;
 
 impl Strategy for Role {
     fn name_rule(&self) -> NameRule {

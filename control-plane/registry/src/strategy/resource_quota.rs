@@ -11,7 +11,7 @@ use super::{
 };
 
 /// The ResourceQuota strategy.
-pub(super) struct ResourceQuota;
+pub(crate) struct ResourceQuota;
 
 /// Object count resources, whose limits must be integers.
 pub(super) const COUNTS: [&str; 9] = [

@@ -17,7 +17,7 @@ pub(crate) const DEFAULT: &str = "kubernetes";
 const PATH: &str = "spec.cidrs";
 
 /// The ServiceCIDR strategy.
-pub(super) struct ServiceCidr;
+pub(crate) struct ServiceCidr;
 
 impl Strategy for ServiceCidr {
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {

@@ -13,7 +13,7 @@ use super::{
 use crate::tree::{copy, items_mut, set, set_default};
 
 /// The CertificateSigningRequest strategy.
-pub(super) struct SigningRequest;
+pub(crate) struct SigningRequest;
 
 const SIGNER: &[Selectable] = &[Selectable::text("spec.signerName", &["spec", "signerName"])];
 /// The legacy signer from the first version of the API.

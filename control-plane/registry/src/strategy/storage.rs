@@ -13,13 +13,13 @@ use super::{
 use crate::tree::{copy, items_mut, set, set_default, take};
 
 /// The PersistentVolume strategy.
-pub(super) struct PersistentVolume;
+pub(crate) struct PersistentVolume;
 /// The PersistentVolumeClaim strategy.
-pub(super) struct PersistentVolumeClaim;
+pub(crate) struct PersistentVolumeClaim;
 /// The StorageClass strategy.
-pub(super) struct StorageClass;
+pub(crate) struct StorageClass;
 /// The VolumeAttributesClass strategy.
-pub(super) struct VolumeAttributesClass;
+pub(crate) struct VolumeAttributesClass;
 
 /// The annotation that identifies which copy of a local volume's data is current. Its value increases
 /// whenever the volume switches to a new copy.

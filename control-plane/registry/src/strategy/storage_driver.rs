@@ -14,7 +14,7 @@ use crate::tree::set_default;
 /// Maximum length of a CSI node ID in characters.
 const NODE_ID_MAX: usize = 256;
 
-pub(super) struct CsiDriver;
+pub(crate) struct CsiDriver;
 
 impl Strategy for CsiDriver {
     fn warnings(&self, old: Option<&Value>, new: &Value) -> Vec<String> {
@@ -80,7 +80,7 @@ impl Strategy for CsiDriver {
     }
 }
 
-pub(super) struct CsiNode;
+pub(crate) struct CsiNode;
 
 impl Strategy for CsiNode {
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
@@ -121,7 +121,7 @@ impl Strategy for CsiNode {
     }
 }
 
-pub(super) struct VolumeAttachment;
+pub(crate) struct VolumeAttachment;
 
 impl Strategy for VolumeAttachment {
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {

@@ -11,7 +11,7 @@ use super::{
 };
 
 /// The StorageVersionMigration strategy.
-pub(super) struct Migration;
+pub(crate) struct Migration;
 
 impl Strategy for Migration {
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {

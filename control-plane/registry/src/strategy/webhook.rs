@@ -15,7 +15,7 @@ use super::{
 };
 
 /// The strategy for mutating and validating webhook configurations.
-pub(super) struct WebhookConfiguration;
+pub(crate) struct WebhookConfiguration;
 
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const FORM: &str = "; desired format: https://host[/path]";

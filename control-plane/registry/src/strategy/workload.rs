@@ -11,12 +11,12 @@ use super::{
 use crate::tree::{set, set_default, take};
 
 /// A kind that owns a pod template.
-pub(super) struct Workload {
-    pub(super) kind: Kind,
+pub(crate) struct Workload {
+    pub(crate) kind: Kind,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     ReplicationController,
     ReplicaSet,
     Deployment,

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::rules::{annotations, entries};
 
-pub(super) use pod_request::PodRequest;
-pub(super) use trust_bundle::TrustBundle;
+pub(crate) use pod_request::PodRequest;
+pub(crate) use trust_bundle::TrustBundle;
 
 /// Minimum lifetime of a pod certificate in seconds.
 const LIFETIME_MIN_S: i64 = 3600;

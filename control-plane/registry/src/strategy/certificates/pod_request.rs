@@ -28,7 +28,7 @@ const FIELDS: &[Selectable] = &[
     Selectable::text("spec.nodeName", &["spec", "nodeName"]),
 ];
 
-pub(in crate::strategy) struct PodRequest;
+pub(crate) struct PodRequest;
 
 impl Strategy for PodRequest {
     fn selectable(&self) -> &'static [Selectable] {

@@ -15,7 +15,7 @@ use crate::strategy::{
 const BUNDLE_BYTES_MAX: usize = 1024 * 1024;
 const FIELDS: &[Selectable] = &[Selectable::text("spec.signerName", &["spec", "signerName"])];
 
-pub(in crate::strategy) struct TrustBundle;
+pub(crate) struct TrustBundle;
 
 impl Strategy for TrustBundle {
     fn name_rule(&self) -> NameRule {

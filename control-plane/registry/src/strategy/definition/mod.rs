@@ -32,7 +32,7 @@ pub(crate) fn has_valid_ca_bundle(definition: &Value) -> bool {
 }
 
 /// The CustomResourceDefinition strategy.
-pub(super) struct Definition;
+pub(crate) struct Definition;
 
 impl Strategy for Definition {
     fn defaults(&self, object: &mut Value) {

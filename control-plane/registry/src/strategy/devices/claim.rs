@@ -19,7 +19,7 @@ const TOLERATIONS_MAX: usize = 16;
 /// Maximum regular expressions in all selectors of a claim. Each takes up to milliseconds to compile.
 const PATTERNS_MAX: usize = 64;
 
-pub(in crate::strategy) struct ResourceClaim;
+pub(crate) struct ResourceClaim;
 
 impl Strategy for ResourceClaim {
     fn prepare_status(&self, _: Context<'_>, old: &Value, new: &mut Value) {
@@ -39,7 +39,7 @@ impl Strategy for ResourceClaim {
     }
 }
 
-pub(in crate::strategy) struct ResourceClaimTemplate;
+pub(crate) struct ResourceClaimTemplate;
 
 impl Strategy for ResourceClaimTemplate {
     fn validate_create(&self, object: &Value, causes: &mut Vec<Cause>) {

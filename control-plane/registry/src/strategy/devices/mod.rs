@@ -17,9 +17,9 @@ use super::{
     rules::{dns_subdomain, items, label_value, one_of, qualified_name, subdomain, text},
 };
 
-pub(super) use claim::{ResourceClaim, ResourceClaimTemplate};
-pub(super) use slice::ResourceSlice;
-pub(super) use taint_rule::DeviceTaintRule;
+pub(crate) use claim::{ResourceClaim, ResourceClaimTemplate};
+pub(crate) use slice::ResourceSlice;
+pub(crate) use taint_rule::DeviceTaintRule;
 
 /// Maximum length of most lists: selectors, requests, constraints, configurations and allocated devices.
 const LIST_MAX: usize = 32;
@@ -34,7 +34,7 @@ const BINDING_CONDITIONS_MAX: usize = 4;
 /// The supported device taint effects.
 const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 
-pub(super) struct DeviceClass;
+pub(crate) struct DeviceClass;
 
 impl Strategy for DeviceClass {
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {

@@ -31,7 +31,7 @@ const FIELDS: &[Selectable] = &[
     Selectable::text("spec.pool.name", &["spec", "pool", "name"]),
 ];
 
-pub(in crate::strategy) struct ResourceSlice;
+pub(crate) struct ResourceSlice;
 
 impl Strategy for ResourceSlice {
     fn warnings(&self, _: Option<&Value>, new: &Value) -> Vec<String> {

@@ -15,7 +15,7 @@ use crate::{
 const CONDITIONS_MAX: usize = 8;
 const TIME_ADDED: [&str; 3] = ["spec", "taint", "timeAdded"];
 
-pub(in crate::strategy) struct DeviceTaintRule;
+pub(crate) struct DeviceTaintRule;
 
 impl Strategy for DeviceTaintRule {
     fn prepare_create(&self, context: Context<'_>, object: &mut Value) {

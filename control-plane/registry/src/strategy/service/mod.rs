@@ -19,7 +19,7 @@ use super::{
 use crate::tree::{copy, items_mut, set, set_default, take};
 
 /// The Service strategy.
-pub(super) struct Service;
+pub(crate) struct Service;
 
 const NONE: &str = "None";
 const RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
