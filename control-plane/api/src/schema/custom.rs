@@ -27,7 +27,7 @@ impl Table {
     /// their standard definitions.
     pub fn custom(gvk: &GroupVersionKind, schema: &Value) -> Result<Self, SchemaError> {
         let mut compiler = Compiler { builder: Builder::default(), docs: vec![String::new()] };
-        let root = compiler.compile(schema, &mut Vec::new())?;
+        let root = compiler.compile(schema, false, &mut Vec::new())?;
         let doc = compiler.doc(schema);
         let domain: Vec<&str> = gvk.group.rsplit('.').collect();
         let name = format!("{}.{}.{}", domain.join("."), gvk.version, gvk.kind);
@@ -73,11 +73,17 @@ impl Compiler {
         fields
     }
 
-    fn compile(&mut self, schema: &Value, path: &mut Vec<String>) -> Result<TypeId, SchemaError> {
+    /// `in_open_list` is set for the items of a list that preserves unknown fields, which then do so too.
+    fn compile(
+        &mut self,
+        schema: &Value,
+        in_open_list: bool,
+        path: &mut Vec<String>,
+    ) -> Result<TypeId, SchemaError> {
         if self.builder.len() >= CUSTOM_TYPES_MAX || path.len() >= CUSTOM_DEPTH_MAX {
             return Err(SchemaError::at(path, "the schema is too large"));
         }
-        let shape = self.shape(schema, path)?;
+        let shape = self.shape(schema, in_open_list || preserves_unknown(schema), path)?;
         let null_element = match schema.get("default") {
             _ if schema["nullable"] == true => NullElement::Kept,
             Some(default) if is_element(path) => NullElement::Defaulted(pruned(schema, default)),
@@ -86,15 +92,18 @@ impl Compiler {
         Ok(self.builder.element(shape, null_element))
     }
 
-    fn shape(&mut self, schema: &Value, path: &mut Vec<String>) -> Result<Shape, SchemaError> {
+    fn shape(&mut self, schema: &Value, is_open: bool, path: &mut Vec<String>) -> Result<Shape, SchemaError> {
         if schema["x-kubernetes-int-or-string"] == true {
             return Ok(Shape::IntOrString);
         }
-        Ok(match schema["type"].as_str() {
-            Some("object") => self.object(schema, path)?,
+        // Without a type, any value is allowed, but declared fields are still pruned and defaulted.
+        let implied = [("properties", "object"), ("additionalProperties", "object"), ("items", "array")];
+        let implied = implied.into_iter().find(|(key, _)| is_open && schema[*key].is_object());
+        Ok(match schema["type"].as_str().or(implied.map(|(_, of)| of)) {
+            Some("object") => self.object(schema, is_open, path)?,
             Some("array") => {
                 path.push("items".into());
-                let item = self.compile(&schema["items"], path)?;
+                let item = self.compile(&schema["items"], is_open, path)?;
                 path.pop();
                 Shape::List { item, kind: list_kind(schema) }
             }
@@ -112,22 +121,28 @@ impl Compiler {
         })
     }
 
-    fn object(&mut self, schema: &Value, path: &mut Vec<String>) -> Result<Shape, SchemaError> {
+    fn object(
+        &mut self,
+        schema: &Value,
+        is_open: bool,
+        path: &mut Vec<String>,
+    ) -> Result<Shape, SchemaError> {
         let atomic = schema["x-kubernetes-map-type"] == "atomic";
         if let Some(value @ Value::Object(_)) = schema.get("additionalProperties") {
             path.push("additionalProperties".into());
-            let value = self.compile(value, path)?;
+            let value = self.compile(value, false, path)?;
             path.pop();
             return Ok(Shape::Map { value, atomic });
         }
-        let open = preserves_unknown(schema) || schema["additionalProperties"] == true;
+        // With `additionalProperties: false`, unknown fields are kept so that validation rejects them.
+        let open = is_open || schema["additionalProperties"].is_boolean();
         let required = texts(&schema["required"]);
         // An embedded resource has the standard `apiVersion`, `kind` and `metadata` fields.
         let is_embedded = schema["x-kubernetes-embedded-resource"] == true;
         let mut fields = if is_embedded { self.embedded_fields(&schema["properties"]) } else { Vec::new() };
         for (name, property) in schema["properties"].as_object().unwrap_or(&Map::new()) {
             path.push(format!("properties[{name}]"));
-            let ty = self.compile(property, path)?;
+            let ty = self.compile(property, false, path)?;
             path.pop();
             if is_embedded && is_standard_field(name) {
                 continue;

@@ -119,3 +119,18 @@ fn nested_defaults_stop_growing_once_the_object_is_too_large_to_store() {
         assert!((2_000_000..3_000_000).contains(&object.to_string().len()));
     }
 }
+
+#[test]
+fn unknown_fields_are_preserved_until_a_declared_field_resumes_pruning() {
+    let gvk = GroupVersionKind::new("example.com", "v1", "Boat");
+    let preserve = "x-kubernetes-preserve-unknown-fields";
+    let fields = json!({"known": {"type": "object", "properties": {"n": {"type": "integer", "default": 1}}}});
+    let list = json!({"type": "array", preserve: true, "items": {"type": "object", "properties": fields}});
+    let schema = json!({"type": "object", "properties": {"list": list, "any": {preserve: true, "properties": fields}}});
+    let table = Table::custom(&gvk, &schema).unwrap();
+    let (given, kept) = (json!({"other": 1, "known": {"x": 1}}), json!({"other": 1, "known": {"n": 1}}));
+    let (ty, mut boat) = (table.kind(&gvk).unwrap(), json!({"list": [given], "any": given}));
+    check(&table, ty, &mut boat, true).unwrap();
+    apply_defaults(&table, ty, &mut boat);
+    assert_eq!(boat, json!({"list": [kept], "any": kept}));
+}

@@ -82,6 +82,7 @@ fn node(schema: &Value, path: &mut Vec<String>, patterns: &RefCell<Patterns>) ->
         required: texts(&schema["required"]),
         properties,
         additional: single("additionalProperties", path)?,
+        is_closed: schema["additionalProperties"] == false,
         items: single("items", path)?,
         all_of: several("allOf", path)?,
         any_of: several("anyOf", path)?,

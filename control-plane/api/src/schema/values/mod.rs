@@ -14,7 +14,11 @@ mod lists;
 
 use serde_json::Value;
 
-use super::{limits::CAUSES_MAX, path::Path, shape::ListKind};
+use super::{
+    limits::CAUSES_MAX,
+    path::{Path, reported_key},
+    shape::ListKind,
+};
 use crate::status::{Cause, CauseType};
 
 pub use formats::is_known as is_known_format;
@@ -50,6 +54,8 @@ struct Node {
     /// Sorted by name.
     properties: Vec<(String, Node)>,
     additional: Option<Box<Node>>,
+    /// Whether `additionalProperties` is false.
+    is_closed: bool,
     items: Option<Box<Node>>,
     all_of: Vec<Node>,
     any_of: Vec<Node>,
@@ -421,6 +427,9 @@ fn properties(
         let of = node.property(key).or(node.additional.as_deref());
         if let Some(of) = of {
             walk(of, value, before(key), &path.key(key), found);
+        } else if node.is_closed {
+            let why = format!("{} in body is a forbidden property", path.key(key));
+            found.add(Cause::invalid(path.to_string(), &reported_key(key).into(), &why));
         }
     }
     for key in node.required.iter().filter(|key| !map.contains_key(*key)) {

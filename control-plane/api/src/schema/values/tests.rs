@@ -45,6 +45,11 @@ fn error_messages_match_upstream() {
             json!(0),
             "spec: Invalid value: 0: spec in body should be greater than or equal to 1",
         ),
+        (
+            json!({"type": "object", "additionalProperties": false}),
+            json!({"a": 1}),
+            r#"spec: Invalid value: "a": spec.a in body is a forbidden property"#,
+        ),
         (json!({"type": "object", "required": ["a"]}), json!({}), "spec.a: Required value"),
         (
             json!({"type": "array", "items": {"type": "object", "properties": {"a": {"type": "boolean"}}}}),
