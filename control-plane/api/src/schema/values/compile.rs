@@ -36,8 +36,11 @@ fn node(schema: &Value, path: &mut Vec<String>, patterns: &RefCell<Patterns>) ->
     let count = |key: &str| schema[key].as_u64();
     let flag = |key: &str| schema[key] == true;
     let types = types(schema);
-    let is_text = types.is_empty() || types == [Type::String];
-    let format = schema["format"].as_str().filter(|format| !is_text || formats::is_known(format));
+    let format = schema["format"].as_str().filter(|format| match types.as_slice() {
+        [Type::Integer] => *format == "int32",
+        [Type::Number] => *format == "float",
+        _ => formats::is_known(format),
+    });
     let pattern = schema["pattern"].as_str().filter(|pattern| !pattern.is_empty());
     let compile = |text: &str| match patterns.borrow_mut().compile(text) {
         Ok(compiled) => Ok((text.to_owned(), compiled)),

@@ -82,7 +82,7 @@ impl Type {
         Some(match value {
             Value::Null => return None,
             Value::Bool(_) => Self::Boolean,
-            Value::Number(number) if number.is_f64() => Self::Number,
+            Value::Number(number) if !number.is_i64() => Self::Number,
             Value::Number(_) => Self::Integer,
             Value::String(_) => Self::String,
             Value::Array(_) => Self::Array,
@@ -268,7 +268,7 @@ fn has_type(node: &Node, value: &Value, path: &Path<'_>, found: &mut Findings) -
         // The remaining checks do not apply to a null value.
         return false;
     };
-    let whole = |value: &Value| value.as_f64().is_some_and(|number| number.fract() == 0.0);
+    let whole = |value: &Value| value.as_f64().is_some_and(is_whole);
     let fits = node.types.is_empty()
         || node.types.iter().any(|of| match (of, is) {
             (Type::Number, Type::Integer) => true,
@@ -373,7 +373,10 @@ fn numbers(node: &Node, n: f64, value: &Value, path: &Path<'_>, found: &mut Find
     if node.format.as_deref() == Some("int32") && !(f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&n) {
         fault(format!("Checked value must be of type integer with format int32 in {path}"));
     }
-    if let Some(of) = node.multiple_of.filter(|of| *of > 0.0 && (n / of).fract() != 0.0) {
+    if node.format.as_deref() == Some("float") && (n as f32).is_infinite() {
+        fault(format!("Checked value must be of type number with format float in {path}"));
+    }
+    if let Some(of) = node.multiple_of.filter(|of| *of > 0.0 && !is_multiple(value, *of)) {
         fault(format!("should be a multiple of {of}"));
     }
     match node.maximum {
@@ -386,6 +389,22 @@ fn numbers(node: &Node, n: f64, value: &Value, path: &Path<'_>, found: &mut Find
         Some(min) if n < min => fault(format!("should be greater than or equal to {min}")),
         _ => {}
     }
+}
+
+fn is_multiple(value: &Value, of: f64) -> bool {
+    match value.as_i64() {
+        Some(whole) if of.fract() == 0.0 => whole % (of as i64) == 0,
+        _ => value.as_f64().is_some_and(|number| {
+            // Decimal fractions are inexact: 0.3 / 0.1 is slightly less than 3.
+            let times = number / of;
+            (times - times.round()).abs() <= 1e-9 * times.round().abs()
+        }),
+    }
+}
+
+/// Whether a float is an integer that it represents exactly.
+fn is_whole(number: f64) -> bool {
+    number.fract() == 0.0 && number.abs() < 2_f64.powi(53)
 }
 
 fn items(node: &Node, list: &[Value], old: Option<&Value>, path: &Path<'_>, found: &mut Findings) {

@@ -182,3 +182,18 @@ fn a_rule_for_the_api_version_is_not_ratcheted() {
     let object = json!({"apiVersion": "a/v2"});
     assert_eq!(Validator::new(&schema).unwrap().validate(&object, Some(&object)).len(), 1);
 }
+
+#[test]
+fn numbers_must_fit_their_type_and_multiples_tolerate_rounding() {
+    for (schema, value, is_valid) in [
+        (json!({"type": "number", "multipleOf": 0.1}), json!(0.3), true),
+        (json!({"type": "number", "multipleOf": 0.1}), json!(0.35), false),
+        (json!({"type": "integer", "multipleOf": 2}), json!(i64::MAX), false),
+        (json!({"type": "integer"}), json!(u64::MAX), false),
+        (json!({"type": "integer"}), json!(1e30), false),
+        (json!({"type": "number", "format": "float"}), json!(1e39), false),
+        (json!({"type": "number", "format": "int32"}), json!(1e10), true),
+    ] {
+        assert_eq!(faults(&schema, value.clone(), None).is_empty(), is_valid, "{schema}: {value}");
+    }
+}
