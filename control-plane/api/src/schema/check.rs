@@ -12,7 +12,7 @@ use super::scalar::{base64, int_or_string, integer, json_kind, quantity, time};
 use super::shape::{Field, ListKind, NullElement, Shape};
 use super::table::{Table, TypeId};
 use super::union::{JSON_SCHEMA, Union};
-use crate::{GroupVersionKind, Status};
+use crate::{GroupVersionKind, Status, status::Cause};
 
 /// A field that the schema does not have.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,7 +172,14 @@ impl Walk<'_> {
                 field: Some(field),
                 native: native || table.get(field.ty).is_native(),
             };
-            self.value(field.ty, value, &inner)?;
+            let is_embedded_metadata = inner.native && !native && !matches!(place.path, Path::Root);
+            match self.value(field.ty, value, &inner) {
+                Err(why) if is_embedded_metadata => {
+                    let cause = Cause::invalid(path.to_string(), value, &why.message);
+                    return Err(message(format!("{}: {}", cause.field, cause.message)));
+                }
+                checked => checked?,
+            }
             if native && !self.keep_zeros && is_omitted(table, field, value) {
                 drop.push(name.clone());
             }

@@ -7,6 +7,7 @@
 use api::{
     GroupVersionKind, Status,
     schema::{self, TypeError},
+    status::Cause,
 };
 use serde_json::Value;
 
@@ -20,6 +21,7 @@ pub(crate) fn check(
     body: &mut Value,
     validation: FieldValidation,
 ) -> Result<Vec<String>, Status> {
+    require_custom_kind(kind, schema, body)?;
     identify(kind, body)?;
     check_types(schema, body, validation, &[]).map_err(|why| schema::cannot_be_handled(kind, &why.message))
 }
@@ -41,6 +43,7 @@ pub(crate) fn check_patched(
     options: &WriteOptions,
     refuse: impl FnOnce(TypeError) -> Status,
 ) -> Result<Vec<String>, Status> {
+    require_custom_kind(kind, schema, patched)?;
     identify(kind, patched)?;
     check_types(schema, patched, options.field_validation, &options.patch_errors).map_err(refuse)
 }
@@ -81,6 +84,17 @@ pub(crate) fn check_applied(
     schema::check_applied(schema.table(), schema.ty, body, false)
         .map(drop)
         .map_err(|why| schema::cannot_be_handled(kind, &why.message))
+}
+
+/// For a custom resource, another kind is a validation error rather than a decoding error.
+fn require_custom_kind(kind: &GroupVersionKind, schema: Option<&Schema>, body: &Value) -> Result<(), Status> {
+    let other = body["kind"].as_str().filter(|other| !other.is_empty() && *other != kind.kind);
+    let is_custom = schema.is_some_and(|schema| schema.table().is_custom());
+    let Some(other) = other.filter(|_| is_custom && body["apiVersion"] == kind.api_version()) else {
+        return Ok(());
+    };
+    let cause = Cause::invalid("kind", &other.into(), &format!("must be {}", kind.kind));
+    Err(Status::invalid(&kind.group, other, api::meta::name(body), vec![cause]))
 }
 
 fn identify(kind: &GroupVersionKind, body: &mut Value) -> Result<(), Status> {

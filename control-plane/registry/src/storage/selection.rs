@@ -33,10 +33,11 @@ impl Selection {
         let fields = FieldSelector::parse(fields).map_err(|why| Status::bad_request(why.to_string()))?;
         let fields = fields.renamed(|field| stored_field(row, field));
         for term in fields.terms() {
-            let known = matches!(term.field.as_str(), "metadata.name" | "metadata.namespace")
+            let known = term.field == "metadata.name"
+                || term.field == "metadata.namespace" && (row.namespaced || !row.is_custom())
                 || row.selectable.iter().any(|s| s.name == term.field);
             if !known {
-                let message = match row.group.is_empty() {
+                let message = match row.group.is_empty() || row.is_custom() {
                     true => format!("field label not supported: {}", term.field),
                     false => format!(
                         "{:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\"",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use registry::{PatchBody, WatchOptions, WriteOptions};
+use registry::{ListOptions, PatchBody, WatchOptions, WriteOptions};
 use serde_json::{Value, json};
 
 use crate::{
@@ -98,5 +98,25 @@ async fn a_custom_resource_refuses_strategic_merge_patches() {
     for subresource in ["", "status", "scale"] {
         let (target, patch) = (boats("v1", "a").subresource(subresource), PatchBody::Strategic(json!({})));
         assert_eq!(world.patch(&target, patch).await.unwrap_err().code, 415);
+    }
+}
+
+#[tokio::test]
+async fn another_kind_and_an_unknown_field_selector_get_the_errors_of_custom_resources() {
+    let world = world().await;
+    let mut defined = definition();
+    defined["spec"]["scope"] = json!("Cluster");
+    world.define_as(defined).await;
+    let mut target = boats("v1", "");
+    target.scope.namespace.clear();
+    let raft = json!({"apiVersion": "example.com/v1", "kind": "Raft", "metadata": {"name": "a"}});
+    assert_eq!(
+        world.create_at(&target, raft).await.unwrap_err().message,
+        r#"Raft.example.com "a" is invalid: kind: Invalid value: "Raft": must be Boat"#
+    );
+    for field in ["spec.other", "metadata.namespace"] {
+        let options = ListOptions { field_selector: format!("{field}=a"), ..ListOptions::default() };
+        let refusal = world.registry.list(&target.scope, &options).await.err().map(|status| status.message);
+        assert_eq!(refusal, Some(format!("field label not supported: {field}")));
     }
 }

@@ -83,6 +83,9 @@ fn an_object_within_an_object_keeps_its_metadata() {
     let unknown: Vec<&str> = unknown.iter().map(|u| u.path.as_str()).collect();
     assert_eq!(unknown, ["inner.metadata.foo", "inner.other", "inner.spec.b"]);
     assert_eq!(boat, json!({"inner": {"kind": "A", "metadata": {"name": "a"}, "spec": {}}}));
+    boat["inner"]["metadata"]["name"] = json!(1);
+    let error = check(&table, table.kind(&gvk).unwrap(), &mut boat, true).expect_err("a name is a string");
+    assert!(error.message.starts_with("inner.metadata: Invalid value"), "{error}");
 }
 
 #[test]

@@ -142,11 +142,20 @@ impl Validator {
     pub fn validate_status(&self, new: &Value, old: Option<&Value>) -> Vec<Cause> {
         const STATUS: &str = "status";
         let mut findings = Findings::default();
-        if let (Some(node), Some(new)) = (self.root.property(STATUS), new.get(STATUS)) {
-            let old = old.and_then(|old| old.get(STATUS));
-            walk(node, new, old, &Path::Root.key(STATUS), &mut findings);
+        let before = old.and_then(|old| old.get(STATUS));
+        if let (Some(node), Some(new)) = (self.root.property(STATUS), new.get(STATUS))
+            && !before.is_some_and(|before| is_unchanged(node, new, before))
+        {
+            // Messages name fields relative to the status.
+            walk(node, new, before, &Path::Root, &mut findings);
         }
         let mut causes = findings.causes;
+        for cause in &mut causes {
+            cause.field = match cause.field.as_str() {
+                "" | "<nil>" => STATUS.to_owned(),
+                field => format!("{STATUS}.{field}"),
+            };
+        }
         causes.extend(self.new_duplicates(new, old));
         causes
     }

@@ -197,3 +197,12 @@ fn numbers_must_fit_their_type_and_multiples_tolerate_rounding() {
         assert_eq!(faults(&schema, value.clone(), None).is_empty(), is_valid, "{schema}: {value}");
     }
 }
+
+#[test]
+fn messages_about_a_status_update_are_relative_to_the_status() {
+    let status = json!({"type": "object", "properties": {"n": {"type": "integer", "maximum": 1}}});
+    let validator = Validator::new(&json!({"type": "object", "properties": {"status": status}})).unwrap();
+    let cause = &validator.validate_status(&json!({"status": {"n": 2}}), None)[0];
+    assert_eq!(cause.field, "status.n");
+    assert_eq!(cause.message, "Invalid value: 2: n in body should be less than or equal to 1");
+}
