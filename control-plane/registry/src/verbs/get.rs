@@ -24,6 +24,11 @@ pub(crate) async fn get(core: &Core, target: &Target, resource_version: &str) ->
     let found = found.ok_or_else(|| Status::not_found(&row.group_resource(), &target.name))?;
     if row.is_custom() {
         let served = core.served(&row, vec![found]).await?;
+        if let (Facet::Scale, Some(object)) = (facet, served.first())
+            && let Some(path) = super::scale::missing_replicas(&row, &object.tree()?)
+        {
+            return Err(Status::internal(format!("the spec replicas field {path:?} does not exist")));
+        }
         let json = served.first().map(|object| object.json.bytes()).unwrap_or_default();
         return core.show(&row, facet, json).await;
     }

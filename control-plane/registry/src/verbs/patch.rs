@@ -125,6 +125,12 @@ impl Patcher<'_> {
             }
         }
         let mut patched = self.apply_patch(&view, body)?;
+        if self.facet == Facet::Scale
+            && patched["spec"].get("replicas").is_none()
+            && let Some(path) = scale::missing_replicas(self.row, old)
+        {
+            return Err(Status::bad_request(format!("the spec replicas field {path:?} cannot be empty")));
+        }
         metadata::keep_managers_reset(self.row, &mut patched);
         let applied = matches!(body, PatchBody::Apply { .. });
         let warnings = if applied {

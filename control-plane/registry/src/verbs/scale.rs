@@ -24,6 +24,13 @@ fn count<'a>(
     }
 }
 
+/// Returns the configured path of the desired replicas, if a custom resource has no value there. Its `Scale`
+/// would otherwise show zero.
+pub(super) fn missing_replicas(row: &Resource, object: &Value) -> Option<String> {
+    let paths = row.scale.as_ref()?;
+    count(row, object, |paths| &paths.wanted, "").is_none().then(|| format!(".{}", paths.wanted.join(".")))
+}
+
 /// Converts an object to a `Scale`.
 pub(super) fn of(row: &Resource, object: &Value) -> Value {
     let mut metadata = json!({});

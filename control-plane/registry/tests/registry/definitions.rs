@@ -120,3 +120,15 @@ async fn another_kind_and_an_unknown_field_selector_get_the_errors_of_custom_res
         assert_eq!(refusal, Some(format!("field label not supported: {field}")));
     }
 }
+
+#[tokio::test]
+async fn a_custom_resource_without_replicas_does_not_count_as_scaled_to_zero() {
+    let world = world().await;
+    world.define().await;
+    world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
+    let scale = boats("v1", "a").subresource("scale");
+    assert_eq!(world.read(&scale).await.unwrap_err().code, 500);
+    assert_eq!(world.merge(&scale, json!({})).await.unwrap_err().code, 400);
+    world.merge(&scale, json!({"spec": {"replicas": 0}})).await.unwrap();
+    world.read(&scale).await.unwrap();
+}
