@@ -11,7 +11,6 @@
 //! expect. All servers compute the same CRD status, so duplicate writes are no-ops.
 
 mod cleanup;
-mod embedded;
 mod follow;
 mod names;
 mod resource;

@@ -4,8 +4,10 @@ use api::{meta, schema::Validator, status::Cause};
 use expressions::{Budget, rules::Rules};
 use serde_json::Value;
 
-use super::embedded::Embedded;
-use crate::{catalog::ScalePaths, strategy::Strategy};
+use crate::{
+    catalog::ScalePaths,
+    strategy::{Strategy, definition::Embedded},
+};
 
 /// The strategy for one version of a custom resource.
 pub(super) struct CustomResource {

@@ -9,14 +9,14 @@ use api::{
 use expressions::rules::Rules;
 use serde_json::{Value, json};
 
-use super::{embedded::Embedded, resource::CustomResource};
+use super::resource::CustomResource;
 use crate::{
     Converter, Resource, Subresource,
     catalog::{Conversion, ScalePaths, Schema, StorageLocation, WriteRule, maturity, prefix},
     limits::SCALE_DEPTH_MAX,
     strategy::{
         Selectable, StrategyRef,
-        definition::storage_version,
+        definition::{Embedded, storage_version},
         rules::{items, text},
     },
 };

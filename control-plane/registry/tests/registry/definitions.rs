@@ -132,3 +132,12 @@ async fn a_custom_resource_without_replicas_does_not_count_as_scaled_to_zero() {
     world.merge(&scale, json!({"spec": {"replicas": 0}})).await.unwrap();
     world.read(&scale).await.unwrap();
 }
+
+#[tokio::test]
+async fn emptied_stored_versions_default_to_the_storage_version() {
+    let world = world().await;
+    world.define().await;
+    let status = definitions("boats.example.com").subresource("status");
+    let changed = world.merge(&status, json!({"status": {"storedVersions": []}})).await.unwrap();
+    assert_eq!(changed["status"]["storedVersions"], json!(["v1"]));
+}

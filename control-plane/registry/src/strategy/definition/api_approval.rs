@@ -40,13 +40,7 @@ impl Approval {
             annotation if annotation.starts_with("unapproved") => {
                 (Self::Bypassed, format!("not approved: {annotation:?}"))
             }
-            annotation
-                if annotation
-                    .split_once("://")
-                    .is_some_and(|(scheme, host)| !scheme.is_empty() && !host.is_empty()) =>
-            {
-                (Self::Approved, format!("approved in {annotation}"))
-            }
+            annotation if is_url(annotation) => (Self::Approved, format!("approved in {annotation}")),
             _ => (
                 Self::Invalid,
                 format!(
@@ -66,5 +60,26 @@ pub(super) fn validate(definition: &Value, causes: &mut Vec<Cause>) {
             causes.push(Cause::invalid(field, annotation.unwrap_or(&Value::Null), &why));
         }
         Some((Approval::Approved | Approval::Bypassed, _)) | None => {}
+    }
+}
+
+/// Whether the text starts with a scheme and a host.
+fn is_url(text: &str) -> bool {
+    let Some((scheme, rest)) = text.split_once("://") else { return false };
+    let host = rest.split(['/', '?']).next().unwrap_or_default();
+    scheme.starts_with(|letter: char| letter.is_ascii_alphabetic())
+        && scheme.chars().all(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter))
+        && !host.is_empty()
+        && !host.contains(' ')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_approval_is_a_url_with_a_host() {
+        assert!(is_url("https://example.com/pull/1"));
+        assert!(!is_url("see https://example.com") && !is_url("file:///approval"));
     }
 }

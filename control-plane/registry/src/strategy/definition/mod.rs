@@ -4,6 +4,8 @@
 //! Name conflicts and status conditions depend on other CRDs, and are handled in `custom`.
 
 mod api_approval;
+mod defaults;
+mod embedded;
 mod schema;
 mod spec;
 
@@ -18,6 +20,7 @@ use super::{
 use crate::tree::{items_mut, set, set_default};
 
 pub(crate) use api_approval::Approval;
+pub(crate) use embedded::Embedded;
 pub(crate) use spec::storage_version;
 
 /// The finalizer that keeps a CRD until all its custom resources are deleted.
@@ -53,6 +56,14 @@ impl Strategy for Definition {
             if let Some(root) = version.pointer_mut("/schema/openAPIV3Schema") {
                 schema::prune_nested(root);
             }
+        }
+    }
+
+    fn status_defaults(&self, object: &mut Value) {
+        if items(object.pointer("/status/storedVersions")).next().is_none()
+            && !storage_version(object).is_empty()
+        {
+            remember_stored(object);
         }
     }
 

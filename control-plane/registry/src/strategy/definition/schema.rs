@@ -2,13 +2,13 @@
 //! pruning, defaults and merging know its type.
 
 use api::{
-    GroupVersionKind,
     schema::{CAUSES_MAX, Table, check, is_known_format, reported_key},
     status::Cause,
 };
 use expressions::rules::Rules;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
+use super::defaults;
 use crate::strategy::rules::{items, text};
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
@@ -38,8 +38,8 @@ const ROOT_FIELDS: [&str; 22] = [
     "x-kubernetes-preserve-unknown-fields",
     "x-kubernetes-validations",
 ];
-const UNSUPPORTED: [&str; 6] =
-    ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
+const UNSUPPORTED: [&str; 7] =
+    ["id", "$schema", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"];
 
 const ONE_ITEM_SCHEMA: &str = "items must be a schema object and not an array";
 
@@ -49,6 +49,25 @@ enum Level {
     Root,
     Item,
     Field,
+}
+
+/// The part of a resource that a node describes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Part {
+    Body,
+    /// The `apiVersion`, `kind` or `metadata` of an embedded resource.
+    Metadata,
+    /// Like `Metadata`, but at the root or in a map, where defaults are forbidden.
+    FixedMetadata,
+}
+
+/// The position of a node relative to the structural schema, which decides whether its `anyOf` may list the
+/// types of an int-or-string.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Nesting {
+    Structural,
+    FirstAllOf,
+    Other,
 }
 
 /// Checks the schema of one version.
@@ -65,7 +84,7 @@ pub(super) fn validate(path: &str, schema: &Value, has_status: bool, causes: &mu
         causes.push(Cause::forbidden(format!("{path}.nullable"), "nullable cannot be true at the root"));
     }
     let before = causes.len();
-    node(path, schema, Level::Root, true, causes);
+    node(path, schema, Level::Root, Part::Body, causes);
     if causes.len() > before || before >= CAUSES_MAX {
         return;
     }
@@ -81,6 +100,9 @@ pub(super) fn validate(path: &str, schema: &Value, has_status: bool, causes: &mu
         }
         causes.push(fault);
     }
+    if causes.len() == before {
+        defaults::validate(path, schema, causes);
+    }
 }
 
 fn entries(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -88,39 +110,44 @@ fn entries(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
 }
 
 /// Shortens the name, because every cause below a property repeats its path.
-fn property_path(parent: &str, name: &str) -> String {
+pub(super) fn property_path(parent: &str, name: &str) -> String {
     format!("{parent}.properties[{}]", reported_key(name))
 }
 
-fn node(path: &str, schema: &Value, level: Level, may_default: bool, causes: &mut Vec<Cause>) {
+fn node(path: &str, schema: &Value, level: Level, part: Part, causes: &mut Vec<Cause>) {
     if causes.len() >= CAUSES_MAX {
         return;
     }
     let flag = |key: &str| schema[key] == true;
     let at = |key: &str| format!("{path}.{key}");
-    for key in UNSUPPORTED.iter().filter(|key| !schema[**key].is_null()) {
-        causes.push(Cause::forbidden(at(key), &format!("{key} is not supported")));
-    }
-    if flag("uniqueItems") {
-        let why = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
-        causes.push(Cause::forbidden(at("uniqueItems"), why));
-    }
+    keywords(path, schema, causes);
     of_type(path, schema, level, causes);
-    if !may_default && !schema["default"].is_null() {
-        causes.push(Cause::forbidden(at("default"), "must not be set in top-level metadata"));
+    if part == Part::FixedMetadata && !schema["default"].is_null() {
+        let why = "must not be set in top-level metadata, or inside additionalProperties applying to object metadata";
+        causes.push(Cause::forbidden(at("default"), why));
+    }
+    if part != Part::Body && flag("x-kubernetes-embedded-resource") {
+        causes.push(Cause::forbidden(
+            at("x-kubernetes-embedded-resource"),
+            "must not be used inside of resource meta",
+        ));
     }
     let (properties, additional) = (&schema["properties"], &schema["additionalProperties"]);
-    if additional.is_object() || *additional == false {
-        if entries(properties).next().is_some() {
-            let why = "additionalProperties and properties are mutual exclusive";
-            causes.push(Cause::forbidden(at("additionalProperties"), why));
+    if !additional.is_null() {
+        let mut forbid = |why: &str| causes.push(Cause::forbidden(at("additionalProperties"), why));
+        if *additional != true && entries(properties).next().is_some() {
+            forbid("additionalProperties and properties are mutual exclusive");
         }
         if level == Level::Root {
-            causes.push(Cause::forbidden(at("additionalProperties"), "must not be used at the root"));
+            forbid("must not be used at the root");
+        }
+        if flag("x-kubernetes-embedded-resource") {
+            forbid("must not be used if x-kubernetes-embedded-resource is set");
         }
     }
     if additional.is_object() {
-        node(&at("additionalProperties"), additional, Level::Field, may_default, causes);
+        let part = if part == Part::Body { part } else { Part::FixedMetadata };
+        node(&at("additionalProperties"), additional, Level::Field, part, causes);
     }
     let has_metadata = level == Level::Root || flag("x-kubernetes-embedded-resource");
     for (name, property) in entries(properties) {
@@ -129,9 +156,12 @@ fn node(path: &str, schema: &Value, level: Level, may_default: bool, causes: &mu
         if is_meta {
             metadata(&at, name, property, level, causes);
         }
-        if !(is_meta && name == "metadata" && level == Level::Root) {
-            node(&at, property, Level::Field, may_default && !(is_meta && level == Level::Root), causes);
-        }
+        let part = match (is_meta, level) {
+            (false, _) => part,
+            (true, Level::Root) => Part::FixedMetadata,
+            (true, Level::Item | Level::Field) => Part::Metadata,
+        };
+        node(&at, property, Level::Field, part, causes);
     }
     match &schema["items"] {
         Value::Null if text(schema, "/type") == "array" => {
@@ -140,20 +170,33 @@ fn node(path: &str, schema: &Value, level: Level, may_default: bool, causes: &mu
         Value::Array(_) => {
             causes.push(Cause::forbidden(at("items"), ONE_ITEM_SCHEMA));
         }
-        of @ Value::Object(_) => node(&at("items"), of, Level::Item, may_default, causes),
+        of @ Value::Object(_) => node(&at("items"), of, Level::Item, part, causes),
         _ => {}
     }
     lists(path, schema, causes);
     extensions(path, schema, causes);
-    let skips = is_int_or_string_pattern(schema);
-    junctors(path, path, schema, schema, skips, causes);
+    // Only the constraints of the root are limited to declared fields.
+    junctors(path, path, schema, (level == Level::Root).then_some(schema), Nesting::Structural, causes);
+}
+
+/// Rejects keywords that are allowed nowhere in a schema.
+fn keywords(path: &str, schema: &Value, causes: &mut Vec<Cause>) {
+    let at = |key: &str| format!("{path}.{key}");
+    for key in UNSUPPORTED.iter().filter(|key| !schema[**key].is_null()) {
+        causes.push(Cause::forbidden(at(key), &format!("{key} is not supported")));
+    }
+    if schema["uniqueItems"] == true {
+        let why = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
+        causes.push(Cause::forbidden(at("uniqueItems"), why));
+    }
+    if schema["x-kubernetes-preserve-unknown-fields"] == false {
+        let why = "must be true or undefined";
+        causes.push(Cause::invalid(at("x-kubernetes-preserve-unknown-fields"), &false.into(), why));
+    }
     // Go's regex engine does not support this escape, so accepting it would make the CRD non-portable.
     if text(schema, "/pattern").replace(r"\\", "").contains(r"\u") {
         let why = r"must be a valid regular expression, but isn't: invalid escape sequence: `\u`";
         causes.push(Cause::invalid(at("pattern"), &schema["pattern"], why));
-    }
-    if let Some(default) = schema.get("default").filter(|default| !default.is_null()) {
-        defaults(&at("default"), schema, default, causes);
     }
 }
 
@@ -198,7 +241,7 @@ fn metadata(path: &str, name: &str, schema: &Value, level: Level, causes: &mut V
         causes.push(Cause::invalid(format!("{path}.type"), &text(schema, "/type").into(), &why));
     }
     let is_plain = entries(schema).all(|(key, value)| match key.as_str() {
-        "type" => true,
+        "type" | "default" => true,
         "properties" => entries(value).all(|(key, _)| matches!(key.as_str(), "name" | "generateName")),
         _ => false,
     });
@@ -303,10 +346,6 @@ fn map_keys(path: &str, schema: &Value, keys: &[&str], causes: &mut Vec<Cause>) 
 fn extensions(path: &str, schema: &Value, causes: &mut Vec<Cause>) {
     let at = |key: &str| format!("{path}.{key}");
     let flag = |key: &str| schema[key] == true;
-    if schema["x-kubernetes-preserve-unknown-fields"] == false {
-        let why = "must be true or undefined";
-        causes.push(Cause::invalid(at("x-kubernetes-preserve-unknown-fields"), &false.into(), why));
-    }
     for other in ["x-kubernetes-preserve-unknown-fields", "x-kubernetes-embedded-resource"] {
         if flag("x-kubernetes-int-or-string") && flag(other) {
             let why = "must be false if x-kubernetes-int-or-string is true";
@@ -322,37 +361,42 @@ fn extensions(path: &str, schema: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Whether the schema uses one of the two redundant `anyOf` patterns that generators emit for int-or-string.
-fn is_int_or_string_pattern(schema: &Value) -> bool {
-    let both = |any: &Value| *any == serde_json::json!([{"type": "integer"}, {"type": "string"}]);
-    schema["x-kubernetes-int-or-string"] == true
-        && (both(&schema["anyOf"]) || both(&schema["allOf"][0]["anyOf"]))
-}
-
 /// Validates `allOf`, `anyOf`, `oneOf` and `not`, which may only constrain values. `outside` is the
-/// structural schema that must declare their fields.
+/// structural schema that must declare their fields, if any must.
 fn junctors(
     path: &str,
     declared: &str,
     schema: &Value,
-    outside: &Value,
-    skips: bool,
+    outside: Option<&Value>,
+    nesting: Nesting,
     causes: &mut Vec<Cause>,
 ) {
-    if skips {
-        return;
-    }
+    let is_int_or_string = nesting != Nesting::Other
+        && schema["anyOf"].is_array()
+        && schema["anyOf"] == serde_json::json!([{"type": "integer"}, {"type": "string"}]);
     for junctor in ["allOf", "anyOf", "oneOf"] {
+        if junctor == "anyOf" && is_int_or_string {
+            continue;
+        }
         for (at, of) in items(schema.get(junctor)).enumerate() {
-            nested(&format!("{path}.{junctor}[{at}]"), declared, of, outside, causes);
+            let is_first = (nesting, junctor, at) == (Nesting::Structural, "allOf", 0);
+            let nesting = if is_first { Nesting::FirstAllOf } else { Nesting::Other };
+            nested(&format!("{path}.{junctor}[{at}]"), declared, of, outside, nesting, causes);
         }
     }
     if schema["not"].is_object() {
-        nested(&format!("{path}.not"), declared, &schema["not"], outside, causes);
+        nested(&format!("{path}.not"), declared, &schema["not"], outside, Nesting::Other, causes);
     }
 }
 
-fn nested(path: &str, declared: &str, schema: &Value, outside: &Value, causes: &mut Vec<Cause>) {
+fn nested(
+    path: &str,
+    declared: &str,
+    schema: &Value,
+    outside: Option<&Value>,
+    nesting: Nesting,
+    causes: &mut Vec<Cause>,
+) {
     const EMPTY: [&str; 4] = ["type", "title", "description", "x-kubernetes-list-map-keys"];
     const UNDEFINED: [&str; 4] =
         ["additionalProperties", "default", "x-kubernetes-list-type", "x-kubernetes-map-type"];
@@ -365,6 +409,7 @@ fn nested(path: &str, declared: &str, schema: &Value, outside: &Value, causes: &
     if causes.len() >= CAUSES_MAX {
         return;
     }
+    keywords(path, schema, causes);
     let words = [(&EMPTY, "empty"), (&UNDEFINED, "undefined"), (&FALSE, "false")];
     for (keys, word) in words {
         for key in keys.iter().filter(|key| !matches!(schema[**key], Value::Null | Value::Bool(false))) {
@@ -385,9 +430,9 @@ fn nested(path: &str, declared: &str, schema: &Value, outside: &Value, causes: &
         if name == "metadata" {
             causes.push(Cause::forbidden(here.clone(), "must not be specified in a nested context"));
         }
-        match outside["properties"].get(name) {
-            None => causes.push(missing(there, here)),
-            Some(outside) => nested(&here, &there, property, outside, causes),
+        match outside.map(|outside| outside["properties"].get(name)) {
+            Some(None) => causes.push(missing(there, here)),
+            outside => nested(&here, &there, property, outside.flatten(), Nesting::Other, causes),
         }
     }
     if schema["items"].is_array() {
@@ -395,12 +440,12 @@ fn nested(path: &str, declared: &str, schema: &Value, outside: &Value, causes: &
     }
     if schema["items"].is_object() {
         let (here, there) = (format!("{path}.items"), format!("{declared}.items"));
-        match &outside["items"] {
-            Value::Null => causes.push(missing(there, here)),
-            outside => nested(&here, &there, &schema["items"], outside, causes),
+        match outside.map(|outside| outside.get("items")) {
+            Some(None) => causes.push(missing(there, here)),
+            outside => nested(&here, &there, &schema["items"], outside.flatten(), Nesting::Other, causes),
         }
     }
-    junctors(path, declared, schema, outside, false, causes);
+    junctors(path, declared, schema, outside, nesting, causes);
 }
 
 /// Canonicalizes the schemas under `items` and `additionalProperties`. Decoding skips these fields, because
@@ -424,56 +469,24 @@ pub(super) fn prune_nested(schema: &mut Value) {
     }
 }
 
-/// Whether pruning would remove any field from the schema's default. Unknown fields in embedded metadata do
-/// not count, because compiling the schema drops them.
-fn has_unknown_fields(schema: &Value) -> bool {
-    let kind = GroupVersionKind::new("example.com", "v1", "Default");
-    let Ok(table) = Table::custom(&kind, &json!({"type": "object", "properties": {"value": schema}})) else {
-        return false;
-    };
-    let unknown = table.kind(&kind).and_then(|ty| {
-        let default = &table.field(ty, "value")?.default;
-        check(&table, ty, &mut json!({"value": default}), false).ok()
-    });
-    unknown.is_some_and(|unknown| !unknown.is_empty())
-}
-
-/// Validates a default value against its schema.
-fn defaults(path: &str, schema: &Value, default: &Value, causes: &mut Vec<Cause>) {
-    if causes.len() >= CAUSES_MAX {
-        return;
-    }
-    let has_fields = default.is_array() || default.as_object().is_some_and(|fields| !fields.is_empty());
-    // Skip the unknown field check for defaults under `metadata`, whose fields a CRD schema does not have to
-    // declare.
-    if has_fields && !path.contains("properties[metadata]") && has_unknown_fields(schema) {
-        causes.push(Cause::invalid(path, default, "must not have unknown fields"));
-    }
-    let Ok(validator) = api::schema::Validator::new(schema) else { return };
-    for mut cause in validator.validate(default, None) {
-        cause.field = match cause.field.as_str() {
-            "<nil>" | "" => path.to_owned(),
-            field if field.starts_with('[') => format!("{path}{field}"),
-            field => format!("{path}.{field}"),
-        };
-        causes.push(cause);
-    }
-}
-
 /// Collects unrecognized formats for a warning, because they are not validated.
 pub(super) fn unknown_formats(schema: &Value, found: &mut Vec<String>) {
     if let Some(format) = schema.get("format").and_then(Value::as_str) {
         let is_known = match text(schema, "/type") {
             "integer" => matches!(format, "int32" | "int64"),
             "number" => matches!(format, "float" | "double"),
-            _ => is_known_format(format),
+            "" | "string" => is_known_format(format),
+            _ => false,
         };
         if !is_known && !found.iter().any(|known| known == format) {
             found.push(format.to_owned());
         }
     }
     entries(&schema["properties"]).for_each(|(_, of)| unknown_formats(of, found));
-    for key in ["items", "additionalProperties"] {
+    for key in ["allOf", "anyOf", "oneOf"] {
+        items(schema.get(key)).for_each(|of| unknown_formats(of, found));
+    }
+    for key in ["items", "additionalProperties", "not"] {
         if schema[key].is_object() {
             unknown_formats(&schema[key], found);
         }
@@ -482,6 +495,8 @@ pub(super) fn unknown_formats(schema: &Value, found: &mut Vec<String>) {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -495,9 +510,11 @@ mod tests {
     #[test]
     fn causes_are_bounded_in_number_and_size() {
         let many: Value = (0..2 * CAUSES_MAX).map(|at| (at.to_string(), json!({}))).collect();
+        let typed: Value =
+            (0..2 * CAUSES_MAX).map(|at| (at.to_string(), json!({"type": "string"}))).collect();
         for property in [
             json!({"type": "object", "properties": many}),
-            json!({"type": "object", "not": {"properties": many}}),
+            json!({"type": "object", "not": {"properties": typed}}),
             json!({"type": "object", "allOf": vec![json!({"type": "object"}); 2 * CAUSES_MAX]}),
         ] {
             let schema = json!({"type": "object", "properties": {"k".repeat(5_000): property}});
@@ -506,5 +523,64 @@ mod tests {
             assert_eq!(causes.len(), CAUSES_MAX);
             assert!(causes.iter().all(|cause| cause.field.len() + cause.message.len() < 2_000));
         }
+    }
+
+    #[test]
+    fn schemas_are_accepted_or_rejected_as_upstream() {
+        let (preserve, embedded) = ("x-kubernetes-preserve-unknown-fields", "x-kubernetes-embedded-resource");
+        let both = json!([{"type": "integer"}, {"type": "string"}]);
+        let with = |name: &str, of: Value| json!({"type": "object", "properties": {name: of}});
+        let field = |of: Value| with("a", of);
+        let resource =
+            |of: Value| field(json!({"type": "object", embedded: true, "properties": {"metadata": of}}));
+        let text = json!({"type": "string", "default": "a/b"});
+        let rules = json!([{"rule": "self > 1"}]);
+        for (schema, fault) in [
+            (field(json!({"type": "object", preserve: true, "oneOf": [{"properties": {"b": {}}}]})), None),
+            (json!({"type": "object", "oneOf": [{"properties": {"b": {}}}]}), Some("properties[b]")),
+            (field(json!({preserve: true, "anyOf": both})), None),
+            (field(json!({"x-kubernetes-int-or-string": true, "allOf": [{"anyOf": both}]})), None),
+            (
+                field(json!({"x-kubernetes-int-or-string": true, "anyOf": both, "not": {"title": "a"}})),
+                Some("title"),
+            ),
+            (field(json!({"type": "string", "not": {"$ref": "a"}})), Some("$ref")),
+            (json!({"type": "object", "$schema": "a"}), Some("$schema")),
+            (json!({"type": "object", "additionalProperties": true}), Some("additionalProperties")),
+            (
+                field(
+                    json!({"type": "object", embedded: true, preserve: true, "additionalProperties": true}),
+                ),
+                Some("additionalProperties"),
+            ),
+            (with("metadata", with("name", text.clone())), Some("default")),
+            (resource(json!({"type": "object", embedded: true, preserve: true})), Some(embedded)),
+            (
+                resource(with("labels", json!({"type": "object", "additionalProperties": text}))),
+                Some("default"),
+            ),
+            (resource(with("name", text.clone())), Some("default")),
+            (
+                field(json!({"type": "integer", "default": 1, "x-kubernetes-validations": rules})),
+                Some("default"),
+            ),
+            (field(json!({"type": "integer", "default": 2, "x-kubernetes-validations": rules})), None),
+            (field(with("metadata", json!({"type": "object", "default": {"b": 1}}))), Some("default")),
+            (
+                field(json!({"type": "object", "additionalProperties": {"type": "string", "default": 1}})),
+                None,
+            ),
+        ] {
+            let mut causes = Vec::new();
+            validate("schema", &schema, false, &mut causes);
+            assert_eq!(causes.first().and_then(|cause| cause.field.rsplit('.').next()), fault, "{schema}");
+        }
+    }
+
+    #[test]
+    fn formats_of_other_types_and_in_constraints_are_unknown() {
+        let mut found = Vec::new();
+        unknown_formats(&json!({"type": "object", "format": "date", "anyOf": [{"format": "a"}]}), &mut found);
+        assert_eq!(found, ["date", "a"]);
     }
 }

@@ -10,12 +10,13 @@ use crate::limits::SCALE_DEPTH_MAX;
 use crate::strategy::{
     NameRule,
     rules::{dns_subdomain, items, name_faults, one_of, text},
+    webhook,
 };
 
 const SELECTABLE_MAX: usize = 8;
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
-const COLUMN_FORMATS: [&str; 9] =
-    ["byte", "date", "date-time", "double", "float", "int32", "int64", "password", "name"];
+const COLUMN_FORMATS: [&str; 8] =
+    ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
 
 /// The version in which objects are stored.
 pub(crate) fn storage_version(definition: &Value) -> &str {
@@ -67,7 +68,12 @@ fn versions(object: &Value, causes: &mut Vec<Cause>) {
                     let path = format!("spec.versions[{at}].schema.openAPIV3Schema");
                     causes.push(Cause::required(path, ""));
                 }
-                of => schema::validate(&path, of, version["subresources"]["status"].is_object(), causes),
+                of => {
+                    let users = if same("schema") { &versions[..] } else { &versions[at..=at] };
+                    let has_status =
+                        users.iter().any(|version| version["subresources"]["status"].is_object());
+                    schema::validate(&path, of, has_status, causes);
+                }
             }
         }
         if at == 0 || !same("subresources") {
@@ -79,7 +85,7 @@ fn versions(object: &Value, causes: &mut Vec<Cause>) {
                 column(&format!("{path}[{index}]"), of, causes);
             }
         }
-        if at == 0 || !same("selectableFields") {
+        if at == 0 || !same("selectableFields") || !same("schema") {
             selectable(&place("selectableFields", "selectableFields", at), version, causes);
         }
     }
@@ -111,7 +117,9 @@ fn deprecation(path: &str, version: &Value, causes: &mut Vec<Cause>) {
         fault("must not be an empty string");
     } else if warning.len() > 256 {
         fault("must be <= 256 characters long");
-    } else if let Some(at) = warning.find(char::is_control) {
+    } else if let Some(at) =
+        warning.find(|letter: char| letter.is_control() || letter.is_whitespace() && letter != ' ')
+    {
         fault(&format!(
             "must only contain printable UTF-8 characters; non-printable character found at index {at}"
         ));
@@ -210,7 +218,10 @@ fn selectable(path: &str, version: &Value, causes: &mut Vec<Cause>) {
         let mut invalid = |why: &str| causes.push(Cause::invalid(at.clone(), &of.into(), why));
         let steps: Vec<&str> = of.strip_prefix('.').unwrap_or_default().split('.').collect();
         let root = &version["schema"]["openAPIV3Schema"];
-        let found = steps.iter().try_fold(root, |schema, step| schema.get("properties")?.get(step));
+        let found = steps.iter().try_fold(root, |schema, step| match schema.get("properties") {
+            Some(properties) => properties.get(step),
+            None => schema.get("additionalProperties"),
+        });
         match found {
             _ if of.is_empty() => causes.push(Cause::required(at, "")),
             _ if of.contains('[') => invalid("is an invalid path: array notation is not allowed"),
@@ -251,9 +262,17 @@ fn conversion(conversion: &Value, causes: &mut Vec<Cause>) {
     if config.is_null() {
         let why = "required when strategy is set to Webhook";
         causes.push(Cause::required(format!("{path}.webhookClientConfig"), why));
-    } else if config["url"].is_null() == config["service"].is_null() {
-        let why = "exactly one of url or service is required";
-        causes.push(Cause::required(format!("{path}.webhookClientConfig"), why));
+    } else {
+        webhook::client(&format!("{path}.webhookClientConfig"), config, causes);
+    }
+    let mut seen = BTreeSet::new();
+    for (at, version) in items(Some(reviews)).enumerate() {
+        let at = format!("{path}.conversionReviewVersions[{at}]");
+        if seen.insert(version.as_str()) {
+            label(&at, version, causes);
+        } else {
+            causes.push(Cause::invalid(at, version, "duplicate version"));
+        }
     }
     let known = |version: &Value| version == "v1" || version == "v1beta1";
     if items(Some(reviews)).next().is_none() {
@@ -278,5 +297,34 @@ mod tests {
             scale("subresources", &paths, &mut causes);
             assert_eq!(causes.len(), errors);
         }
+    }
+
+    #[test]
+    fn every_version_and_the_conversion_webhook_are_validated() {
+        let map = json!({"type": "object", "additionalProperties": {"type": "string"}});
+        let schema =
+            json!({"openAPIV3Schema": {"type": "object", "minProperties": 1, "properties": {"spec": map}}});
+        let first = json!({"name": "v1", "storage": true, "schema": schema, "selectableFields": [{"jsonPath": ".spec.a"}]});
+        let column = json!({"name": "a", "type": "string", "format": "name", "jsonPath": ".a"});
+        for (key, value, fault) in [
+            ("served", json!(true), None),
+            ("subresources", json!({"status": {}}), Some("openAPIV3Schema")),
+            ("schema", json!({"openAPIV3Schema": {"type": "object"}}), Some("jsonPath")),
+            ("additionalPrinterColumns", json!([column]), Some("format")),
+            ("deprecationWarning", json!("a\u{2028}b"), Some("deprecationWarning")),
+        ] {
+            let mut second = first.clone();
+            (second["name"], second["storage"], second["deprecated"]) =
+                ("v2".into(), false.into(), true.into());
+            second[key] = value;
+            let mut causes = Vec::new();
+            versions(&json!({"spec": {"versions": [first, second]}}), &mut causes);
+            assert_eq!(causes.first().and_then(|cause| cause.field.rsplit('.').next()), fault, "{key}");
+        }
+        let hook =
+            json!({"clientConfig": {"url": "http://a"}, "conversionReviewVersions": ["v1", "v1", "!"]});
+        let mut causes = Vec::new();
+        conversion(&json!({"strategy": "Webhook", "webhook": hook}), &mut causes);
+        assert_eq!(causes.len(), 3, "{causes:?}");
     }
 }

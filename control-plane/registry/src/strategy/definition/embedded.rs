@@ -14,7 +14,7 @@ use crate::strategy::{
 
 /// The subtree of a CRD schema that contains the fields marked `x-kubernetes-embedded-resource`.
 #[derive(Default)]
-pub(super) struct Embedded {
+pub(crate) struct Embedded {
     is_here: bool,
     properties: Vec<(String, Embedded)>,
     /// The embedded objects within list items or map values.
@@ -23,7 +23,7 @@ pub(super) struct Embedded {
 
 impl Embedded {
     /// Finds the embedded objects that a schema declares. Returns `None` if there are none.
-    pub(super) fn of(schema: &Value) -> Option<Self> {
+    pub(crate) fn of(schema: &Value) -> Option<Self> {
         let properties = entries(schema.get("properties"));
         let elements = schema.get("items").or_else(|| schema.get("additionalProperties"));
         let found = Self {
@@ -36,7 +36,7 @@ impl Embedded {
 
     /// Validates the embedded objects in a value. Skips the root (empty `path`), which goes through regular
     /// object validation.
-    pub(super) fn validate(&self, path: &str, value: &Value, causes: &mut Vec<Cause>) {
+    pub(crate) fn validate(&self, path: &str, value: &Value, causes: &mut Vec<Cause>) {
         if self.is_here && !path.is_empty() && causes.len() < CAUSES_MAX {
             check(path, value, causes);
         }
@@ -59,6 +59,13 @@ fn check(path: &str, object: &Value, causes: &mut Vec<Cause>) {
         rules::kind_name(&format!("{path}.kind"), &object["kind"], causes);
     }
     let mut found = Vec::new();
+    if text(object, "/apiVersion").matches('/').count() > 1 {
+        found.push(Cause::invalid("apiVersion", &object["apiVersion"], "unexpected GroupVersion string"));
+    }
+    if !text(object, "/metadata/namespace").is_empty() {
+        rules::dns_label("metadata.namespace", &object["metadata"]["namespace"], &mut found);
+    }
+    rules::non_negative("metadata.generation", object["metadata"].get("generation"), &mut found);
     rules::metadata(NameRule::Path, false, object, &mut found);
     let is_named = !api::meta::name(object).is_empty();
     for cause in found.into_iter().filter(|cause| is_named || cause.field != "metadata.name") {
@@ -80,6 +87,15 @@ mod tests {
         Embedded::of(&schema).unwrap().validate("", &object, &mut causes);
         let fields: Vec<_> = causes.iter().map(|cause| cause.field.as_str()).collect();
         assert_eq!(fields, ["all[1].kind", "all[1].metadata.name", "all[1].metadata.labels"]);
+    }
+
+    #[test]
+    fn the_api_version_namespace_and_generation_are_validated() {
+        let object = json!({"apiVersion": "a/b/c", "metadata": {"namespace": "A", "generation": -1}});
+        let mut causes = Vec::new();
+        check("a", &object, &mut causes);
+        let fields: Vec<_> = causes.iter().map(|cause| cause.field.as_str()).collect();
+        assert_eq!(fields, ["a.apiVersion", "a.metadata.namespace", "a.metadata.generation"]);
     }
 
     #[test]
