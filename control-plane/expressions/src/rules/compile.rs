@@ -85,6 +85,7 @@ impl Compiler {
             schema: schema.clone(),
             kind: node["type"].as_str().unwrap_or_default().to_owned(),
             rules: Vec::new(),
+            is_untyped: false,
             inner: None,
             fields: BTreeMap::new(),
             all_of: Vec::new(),
@@ -121,6 +122,12 @@ impl Compiler {
         let (name, of) = match &schema.form {
             Form::List { items, .. } => ("items", items),
             Form::Map { values } => ("additionalProperties", values),
+            _ if validation["items"].is_object() => {
+                let of = Arc::new(Schema::structural(&node["items"], false));
+                let below = place.child(node, format!("{}.items", place.path));
+                let inner = self.visit(&validation["items"], &node["items"], &of, &below);
+                return (!inner.rules.is_empty()).then(|| Box::new(Node { is_untyped: true, ..inner }));
+            }
             _ => return None,
         };
         if !validation[name].is_object() {

@@ -47,6 +47,9 @@ struct Node {
     /// The schema's `type`, which some errors show instead of the value.
     kind: String,
     rules: Vec<Rule>,
+    /// Whether the node describes the items of a value that is not declared as a list. Its rules have no
+    /// type, so they reject the items of a list that was stored under an earlier schema.
+    is_untyped: bool,
     /// The node for list elements or map values.
     inner: Option<Box<Node>>,
     fields: BTreeMap<String, Node>,

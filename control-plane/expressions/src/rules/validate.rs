@@ -46,6 +46,11 @@ impl Run<'_> {
         if new.is_null() || self.stopped || self.outcome.causes.len() >= CAUSES_MAX {
             return;
         }
+        if node.is_untyped {
+            let why =
+                "rule compiler initialization error: failed to convert to declType for CEL validation rules";
+            return self.outcome.causes.push(Cause::invalid(path, &json!(node.kind), why));
+        }
         let old = old.filter(|old| !old.is_null());
         let values = Values { path: &path, new, old, pair };
         for rule in &node.rules {
@@ -88,7 +93,7 @@ impl Run<'_> {
         old: Option<&'v Json>,
         pair: Pair<'v>,
     ) {
-        if let Some(inner) = &node.inner {
+        if let Some(inner) = node.inner.as_ref().filter(|inner| !inner.is_untyped) {
             for (name, value) in map {
                 let old = old.and_then(|old| old.get(name));
                 self.node(inner, format!("{path}[{}]", reported_key(name)), value, old, pair.field(name));
@@ -258,5 +263,15 @@ mod tests {
         let causes = Rules::of_stored(&schema).validate(&object, None, &mut Budget::new(Budget::OBJECT));
         assert_eq!(causes.len(), CAUSES_MAX);
         assert!(causes[0].field.len() < 1_000);
+    }
+
+    #[test]
+    fn rules_on_the_items_of_an_object_reject_only_a_list() {
+        let items = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "self > 1"}]});
+        let schema = json!({"type": "object", "properties": {"a": {"type": "object", "items": items}}});
+        let rules = Rules::compile(&schema).unwrap();
+        for (object, errors) in [(json!({"a": [2]}), 1), (json!({"a": {"b": 0}}), 0)] {
+            assert_eq!(rules.validate(&object, None, &mut Budget::new(Budget::OBJECT)).len(), errors);
+        }
     }
 }
