@@ -213,7 +213,7 @@ fn of_resource(row: &Resource) -> ResourceDiscovery<'_> {
         response_kind: Kind { group: &row.group, version: &row.version, kind: &row.kind },
         scope: if row.namespaced { "Namespaced" } else { "Cluster" },
         singular_resource: &row.singular,
-        verbs: &row.verbs,
+        verbs: row.listed_verbs(),
         short_names: &row.short_names,
         categories: &row.categories,
         subresources: row

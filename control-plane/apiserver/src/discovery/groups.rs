@@ -214,7 +214,7 @@ fn entries(row: &Resource) -> Vec<ApiResource<'_>> {
         group: "",
         version: "",
         kind: &row.kind,
-        verbs: &row.verbs,
+        verbs: row.listed_verbs(),
         short_names: &row.short_names,
         categories: &row.categories,
         storage_version_hash: stored.unwrap_or_default(),

@@ -9,7 +9,11 @@ pub(crate) mod decode;
 mod rows;
 mod write_rules;
 
-use std::{cmp::Reverse, collections::HashMap, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::HashMap,
+    sync::{Arc, LazyLock},
+};
 
 use api::{
     GroupResource, GroupVersionKind, GroupVersionResource, KubernetesVersion,
@@ -242,6 +246,14 @@ impl Resource {
         if is_served { Ok(()) } else { Err(api::Status::method_not_allowed(&self.group_resource(), verb)) }
     }
 
+    /// The verbs to list in discovery. While a CRD is being deleted, they omit those that write objects.
+    #[doc(hidden)]
+    pub fn listed_verbs(&self) -> &[String] {
+        static TERMINATING: LazyLock<[String; 5]> =
+            LazyLock::new(|| ["delete", "deletecollection", "get", "list", "watch"].map(str::to_owned));
+        if self.strategy.is_definition_terminating() { TERMINATING.as_slice() } else { &self.verbs }
+    }
+
     /// Whether the resource supports this verb.
     pub fn serves(&self, verb: &str) -> bool {
         self.verbs.iter().any(|v| v == verb)
@@ -281,11 +293,14 @@ impl Catalog {
     }
 
     /// Returns a copy with all custom resources replaced by `custom`, sorted by group name and version
-    /// priority. They cannot shadow built-in resources.
+    /// priority. They cannot shadow built-in resources, or join a built-in group version.
     pub(crate) fn with_custom(&self, custom: impl IntoIterator<Item = Arc<Resource>>) -> Self {
         let mut rows: Vec<_> = self.rows.iter().filter(|row| !row.is_custom()).cloned().collect();
-        let is_taken =
-            |row: &Resource| rows.iter().any(|other| other.group_resource() == row.group_resource());
+        let is_taken = |row: &Resource| {
+            rows.iter().any(|other| {
+                other.group == row.group && (other.plural == row.plural || other.version == row.version)
+            })
+        };
         let mut custom: Vec<_> = custom.into_iter().filter(|row| !is_taken(row)).collect();
         custom.sort_by_cached_key(|row| {
             (row.group.clone(), Reverse(maturity(&row.version)), row.plural.clone())

@@ -2,7 +2,7 @@
 //!
 //! A deleted CRD is removed only after all its custom resources have been deleted and finalized.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use api::{
     GroupVersionResource, Status, meta,
@@ -11,7 +11,7 @@ use api::{
 use serde_json::{Value, json};
 
 use super::{
-    follow::{CLEANUP_POLL_INTERVAL, GROUP, PLURAL},
+    follow::{GROUP, PLURAL},
     names::{condition, is_true},
 };
 use crate::{
@@ -23,6 +23,11 @@ use crate::{
 };
 
 const TERMINATING: &str = "Terminating";
+/// The range of the pause between two passes. Each pass deletes all remaining objects, so the pause grows.
+const PAUSE_MIN: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// How long objects may remain before the CRD's condition reports it.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Updates the status or finalizers of a CRD, if it still exists.
 pub(super) async fn change(
@@ -39,59 +44,91 @@ pub(super) async fn change(
 /// recorded in its conditions and retried.
 pub(super) async fn run(core: &Arc<Core>, definition: &Value, row: Option<&Arc<Resource>>) {
     let name = meta::name(definition);
-    let set_condition = |status: &'static str, reason: &'static str, message: String, done: bool| {
+    let set_condition = |reason: &'static str, message: String, done: bool| {
         change(core, name, move |old| {
             let mut new = old.clone();
+            if meta::uid(old) != meta::uid(definition) {
+                return Ok(new);
+            }
+            let kept: Vec<&str> = meta::finalizers(old).filter(|finalizer| *finalizer != CLEANUP).collect();
+            // Creates are rejected for as long as other finalizers hold the CRD.
+            let status = if done && kept.is_empty() { "False" } else { "True" };
             condition(&mut new, TERMINATING, status, (reason, &message), &clock::now());
             if done {
-                let kept: Vec<&str> =
-                    meta::finalizers(old).filter(|finalizer| *finalizer != CLEANUP).collect();
                 set(&mut new, &["metadata", "finalizers"], json!(kept));
             }
             Ok(new)
         })
     };
-    let log = |result: Result<(), Status>| {
-        if let Err(why) = result {
-            tracing::warn!(name, %why, "the status of a CustomResourceDefinition could not be written");
-        }
-    };
-    let Some(row) = row.filter(|_| is_true(definition, "Established")) else {
-        log(set_condition("False", "NeverEstablished", "resource was never established".into(), true).await);
-        return;
-    };
-    log(set_condition(
-        "True",
-        "InstanceDeletionInProgress",
-        "CustomResource deletion is in progress".into(),
-        false,
-    )
-    .await);
-    let mut reported = String::new();
-    loop {
-        match delete_all(core, row).await {
-            Ok(0) => break,
-            Ok(_) => {}
-            Err(why) if why.is(api::Reason::NotFound) => return,
-            Err(why) => {
-                let message = format!("could not issue all deletes: {}", why.message);
-                if message != reported {
-                    log(set_condition("True", "InstanceDeletionFailed", message.clone(), false).await);
-                    reported = message;
-                }
+    let mut outcome = ("NeverEstablished", "resource was never established");
+    if let Some(row) = row.filter(|_| is_true(definition, "Established")) {
+        let mut progress =
+            Some(("InstanceDeletionInProgress", "CustomResource deletion is in progress".to_owned()));
+        let (mut reported, mut waited) = (None, Duration::ZERO);
+        loop {
+            if let Some((reason, message)) = progress.clone().filter(|_| progress != reported)
+                && is_written(name, set_condition(reason, message, false).await)
+            {
+                reported = progress;
             }
+            progress = match delete_all(core, row).await {
+                Ok(0) => break,
+                Ok(_) => overdue(waited),
+                Err(why) => {
+                    Some(("InstanceDeletionFailed", format!("could not issue all deletes: {}", why.message)))
+                }
+            };
+            let pause = waited.clamp(PAUSE_MIN, PAUSE_MAX);
+            tokio::time::sleep(pause).await;
+            waited += pause;
         }
-        tokio::time::sleep(CLEANUP_POLL_INTERVAL).await;
+        outcome = ("InstanceDeletionCompleted", "removed all instances");
     }
-    log(set_condition("False", "InstanceDeletionCompleted", "removed all instances".into(), true).await);
+    let mut backoff = retry::REQUEST.backoff();
+    while !is_written(name, set_condition(outcome.0, outcome.1.to_owned(), true).await) {
+        backoff.wait().await;
+    }
+}
+
+/// Logs a failed status write.
+pub(super) fn is_written(name: &str, result: Result<(), Status>) -> bool {
+    result
+        .inspect_err(
+            |why| tracing::warn!(name, %why, "the status of a CustomResourceDefinition could not be written"),
+        )
+        .is_ok()
+}
+
+/// Returns the reason and message for objects that remain too long, such as those with finalizers.
+fn overdue(waited: Duration) -> Option<(&'static str, String)> {
+    (waited >= PATIENCE)
+        .then(|| ("InstanceDeletionCheck", "could not confirm zero CustomResources remaining".to_owned()))
 }
 
 /// Issues a delete for every object, and returns how many existed.
-async fn delete_all(core: &Core, row: &Resource) -> Result<usize, Status> {
+async fn delete_all(core: &Core, row: &Arc<Resource>) -> Result<usize, Status> {
     let scope = Scope { resource: row.gvr(), namespace: String::new() };
     let (caller, list, write) = (Caller::server(), ListOptions::default(), WriteOptions::default());
-    let found =
-        verbs::delete_collection::delete_collection(core, &caller, &scope, &list, Value::Null, &write);
+    let found = verbs::delete_collection::delete_all_of(
+        core,
+        &caller,
+        Arc::clone(row),
+        &scope,
+        &list,
+        Value::Null,
+        &write,
+    );
     let (deleted, _warnings) = found.await?;
     Ok(deleted.items.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remaining_objects_are_reported_after_a_minute() {
+        assert_eq!(overdue(PAUSE_MAX), None);
+        assert_eq!(overdue(PATIENCE).map(|(reason, _)| reason), Some("InstanceDeletionCheck"));
+    }
 }

@@ -3,11 +3,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 
 use api::{GroupVersionResource, Status, meta, objects::Scope};
-use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use futures::{
+    StreamExt as _,
+    future::{AbortHandle, Abortable, BoxFuture, abortable},
+    stream::FuturesUnordered,
+};
 use serde_json::Value;
 
 use super::{cleanup, names, rows::rows};
@@ -16,7 +19,7 @@ use crate::{
     contract::{Event, EventKind, WatchOptions},
     limits, storage,
     strategy::{definition::CLEANUP, rules::text},
-    tree::take,
+    tree::{items_mut, take},
     verbs::{self, Core},
 };
 
@@ -53,9 +56,14 @@ struct CachedDefinition {
 struct Follower {
     core: Arc<Core>,
     known: BTreeMap<String, CachedDefinition>,
-    /// Names of the CRDs whose custom resources are being deleted.
-    cleaning: BTreeSet<String>,
-    cleanups: FuturesUnordered<BoxFuture<'static, String>>,
+    /// Initial events of CRDs that want new names. They wait until all names in use are known.
+    deferred: Vec<(Value, i64)>,
+    /// Names of the CRDs whose status could not be written.
+    unwritten: BTreeSet<String>,
+    /// The running cleanups by CRD name. One must not outlive its CRD, or it would delete the custom
+    /// resources of a new CRD with that name.
+    cleaning: BTreeMap<String, AbortHandle>,
+    cleanups: FuturesUnordered<Abortable<BoxFuture<'static, String>>>,
 }
 
 /// Spawns a task that watches CRDs until the server shuts down.
@@ -63,7 +71,9 @@ pub(crate) fn follow(core: &Arc<Core>) {
     let mut follower = Follower {
         core: Arc::clone(core),
         known: BTreeMap::new(),
-        cleaning: BTreeSet::new(),
+        deferred: Vec::new(),
+        unwritten: BTreeSet::new(),
+        cleaning: BTreeMap::new(),
         cleanups: FuturesUnordered::new(),
     };
     core.storage.tasks.spawn_until_stopped("CRD watch", async move {
@@ -85,14 +95,24 @@ impl Follower {
         let options = WatchOptions { send_initial_events: true, bookmarks: true, ..WatchOptions::default() };
         let mut events = verbs::watch::watch(&self.core, &scope, &options).await?;
         let mut seen = Some(BTreeSet::new());
+        self.deferred.clear();
+        let mut failures = 0;
         loop {
             tokio::select! {
                 event = events.next() => match event {
                     Some(event) => self.take(event?, &mut seen).await,
                     None => return Ok(()),
                 },
-                Some(name) = self.cleanups.next(), if !self.cleanups.is_empty() => {
-                    self.cleaning.remove(&name);
+                Some(finished) = self.cleanups.next(), if !self.cleanups.is_empty() => {
+                    if let Ok(name) = finished {
+                        self.cleaning.remove(&name);
+                    }
+                }
+                () = tokio::time::sleep(retry::REQUEST.delay(failures)), if !self.unwritten.is_empty() => {
+                    for name in std::mem::take(&mut self.unwritten) {
+                        self.update_status(&name).await;
+                    }
+                    failures = if self.unwritten.is_empty() { 0 } else { failures + 1 };
                 }
             }
         }
@@ -107,11 +127,19 @@ impl Follower {
             for name in gone {
                 self.forget(&name).await;
             }
+            let mut deferred = std::mem::take(&mut self.deferred);
+            deferred.sort_by_key(|(definition, _)| !names::is_true(definition, "Established"));
+            for (definition, revision) in deferred {
+                self.sync_definition(definition, revision).await;
+            }
         }
         if let Some(object) = &event.object {
             seen.iter_mut().for_each(|seen| _ = seen.insert(object.name.clone()));
             match (event.kind, object.tree()) {
                 (EventKind::Deleted, _) => self.forget(&object.name).await,
+                (_, Ok(definition)) if seen.is_some() && names::wants_names(&definition) => {
+                    self.deferred.push((definition, revision));
+                }
                 (_, Ok(definition)) => self.sync_definition(definition, revision).await,
                 (_, Err(why)) => {
                     tracing::error!(name = object.name, %why, "a CustomResourceDefinition cannot be read")
@@ -133,6 +161,9 @@ impl Follower {
     /// Starts serving the current state of a CRD and updates its status.
     async fn sync_definition(&mut self, definition: Value, revision: i64) {
         let name = meta::name(&definition).to_owned();
+        if self.known.get(&name).is_some_and(|known| meta::uid(&known.brief) != meta::uid(&definition)) {
+            self.forget(&name).await;
+        }
         let others = self.known.values().map(|known| &known.brief);
         let settled = names::settle(&definition, others, &clock::now());
         let built_from = (
@@ -151,9 +182,14 @@ impl Follower {
         let (group, plural) = (text(&brief, "/spec/group"), text(&brief, "/spec/names/plural"));
         let is_served = names::is_true(&settled, "Established")
             && !catalog::is_builtin(self.core.options.apis, group, plural, kind);
-        let before = self.known.remove(&name).filter(|known| meta::uid(&known.brief) == meta::uid(&brief));
+        let before = self.known.remove(&name);
+        let is_renamed = before.as_ref().is_some_and(|known| known.built_from.1 != built_from.1);
         let converter = self.core.options.converters.get(&name).cloned().unwrap_or_default();
         let is_replaced = before.as_ref().is_some_and(|known| known.built_from != built_from);
+        let has_finalizer = meta::finalizers(&brief).any(|finalizer| finalizer == CLEANUP);
+        let is_due = meta::is_terminating(&brief) && has_finalizer && !self.cleaning.contains_key(&name);
+        let stored =
+            (is_due && is_served).then(|| stored_row(&settled, revision, converter.clone())).flatten();
         let rows = match before {
             Some(known) if known.built_from == built_from => known.rows,
             _ if !is_served => Vec::new(),
@@ -173,36 +209,51 @@ impl Follower {
         if is_changed {
             self.update_status(&name).await;
         }
-        let has_finalizer = meta::finalizers(&brief).any(|finalizer| finalizer == CLEANUP);
-        if meta::is_terminating(&brief) && has_finalizer && self.cleaning.insert(name.clone()) {
-            let core = Arc::clone(&self.core);
-            self.cleanups.push(Box::pin(async move {
-                // Delete the custom resources through the storage version if possible. It needs no conversion
-                // webhook, and the webhook is often uninstalled before the CRD.
-                let is_stored = |row: &&Arc<Resource>| {
-                    row.location.as_ref().is_some_and(|location| location.kind.version == row.version)
-                };
-                cleanup::run(&core, &brief, rows.iter().find(is_stored).or(rows.first())).await;
+        if is_renamed {
+            self.offer_names(text(&brief, "/spec/group")).await;
+        }
+        if is_due {
+            let (core, key) = (Arc::clone(&self.core), name.clone());
+            let run: BoxFuture<'static, String> = Box::pin(async move {
+                cleanup::run(&core, &brief, stored.as_ref()).await;
+                // If no version is served, only the cleanup has loaded the cache.
+                if let Some(location) = stored.iter().find_map(|row| row.location.as_ref())
+                    && rows.is_empty()
+                {
+                    core.storage.forget(location);
+                }
                 name
-            }));
+            });
+            let (run, handle) = abortable(run);
+            self.cleaning.insert(key, handle);
+            self.cleanups.push(run);
         }
     }
 
     async fn forget(&mut self, name: &str) {
+        if let Some(cleanup) = self.cleaning.remove(name) {
+            cleanup.abort();
+        }
         let Some(known) = self.known.remove(name) else { return };
         self.publish();
         if let Some(location) = known.rows.first().and_then(|row| row.location.as_ref()) {
             self.core.storage.forget(location);
         }
-        // The deleted CRD's names are now available to other CRDs in its group.
-        let group = text(&known.brief, "/spec/group").to_owned();
-        let waiting = |known: &&CachedDefinition| {
-            text(&known.brief, "/spec/group") == group && !names::is_true(&known.brief, "NamesAccepted")
-        };
-        let waiting: Vec<String> =
-            self.known.values().filter(waiting).map(|known| meta::name(&known.brief).to_owned()).collect();
-        for name in waiting {
-            self.update_status(&name).await;
+        self.offer_names(text(&known.brief, "/spec/group")).await;
+    }
+
+    /// Lets the CRDs of a group that wait for a name claim those that were released.
+    async fn offer_names(&mut self, group: &str) {
+        let is_waiting = |brief: &&Value| text(brief, "/spec/group") == group && names::wants_names(brief);
+        let waiting: Vec<Value> =
+            self.known.values().map(|known| &known.brief).filter(is_waiting).cloned().collect();
+        for brief in waiting {
+            // Record the claim now, so that the next CRD cannot claim the same name.
+            let settled = names::settle(&brief, self.known.values().map(|known| &known.brief), &clock::now());
+            if let Some(known) = self.known.get_mut(meta::name(&brief)) {
+                known.brief = settled;
+            }
+            self.update_status(meta::name(&brief)).await;
         }
     }
 
@@ -215,11 +266,19 @@ impl Follower {
     async fn update_status(&mut self, name: &str) {
         let others: Vec<&Value> = self.known.values().map(|known| &known.brief).collect();
         let change = |old: &Value| Ok(names::settle(old, others.iter().copied(), &clock::now()));
-        if let Err(why) = cleanup::change(&self.core, name, change).await {
-            tracing::warn!(name, %why, "the status of a CustomResourceDefinition could not be written");
+        let written = cleanup::change(&self.core, name, change).await;
+        if !cleanup::is_written(name, written) {
+            self.unwritten.insert(name.to_owned());
         }
     }
 }
 
-/// The polling interval while waiting for custom resources to be deleted.
-pub(super) const CLEANUP_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Returns the resource of a CRD's storage version, even if it is not served. Deleting through it needs no
+/// conversion webhook, which is often uninstalled before the CRD.
+fn stored_row(definition: &Value, revision: i64, converter: Converter) -> Option<Arc<Resource>> {
+    let mut definition = definition.clone();
+    for version in items_mut(&mut definition, "/spec/versions") {
+        version["served"] = version["storage"].clone();
+    }
+    rows(&definition, revision, converter).pop()
+}

@@ -26,7 +26,7 @@ struct NamesInUse<'a> {
 pub(super) fn settle<'a>(definition: &Value, all: impl Iterator<Item = &'a Value>, now: &str) -> Value {
     let mut settled = definition.clone();
     let (requested, has) = (&definition["spec"]["names"], &definition["status"]["acceptedNames"]);
-    if requested != has {
+    if wants_names(definition) {
         let group = &definition["spec"]["group"];
         let others = all.filter(|other| {
             other["spec"]["group"] == *group && api::meta::uid(other) != api::meta::uid(definition)
@@ -52,6 +52,11 @@ pub(super) fn settle<'a>(definition: &Value, all: impl Iterator<Item = &'a Value
         condition(&mut settled, "KubernetesAPIApprovalPolicyConformant", status, (reason, &why), now);
     }
     settled
+}
+
+/// Whether a CRD requests other names than those accepted.
+pub(super) fn wants_names(definition: &Value) -> bool {
+    definition["spec"]["names"] != definition["status"]["acceptedNames"]
 }
 
 /// Whether the given condition has status `True`.

@@ -1,5 +1,7 @@
 //! DeleteCollection: deletes all matching objects.
 
+use std::sync::Arc;
+
 use api::{
     Reason, Status,
     objects::{Scope, Target},
@@ -10,6 +12,7 @@ use serde_json::Value;
 
 use super::{Call, Core, delete, list, unsafe_delete};
 use crate::{
+    Resource,
     admission::Warnings,
     contract::{Caller, ListOptions, Listed, WriteOptions},
     limits,
@@ -26,7 +29,19 @@ pub(crate) async fn delete_collection(
     delete_options: Value,
     write: &WriteOptions,
 ) -> Result<(Listed, Vec<String>), Status> {
-    let row = core.row(scope)?;
+    delete_all_of(core, caller, core.row(scope)?, scope, options, delete_options, write).await
+}
+
+/// Like [`delete_collection`], for a resource that need not be in the catalog.
+pub(crate) async fn delete_all_of(
+    core: &Core,
+    caller: &Caller,
+    row: Arc<Resource>,
+    scope: &Scope,
+    options: &ListOptions,
+    delete_options: Value,
+    write: &WriteOptions,
+) -> Result<(Listed, Vec<String>), Status> {
     row.require_verb("deletecollection")?;
     let parsed_options = delete::ParsedOptions::parse(&delete_options)?;
     if delete_options[unsafe_delete::OPTION] == true {
@@ -35,7 +50,7 @@ pub(crate) async fn delete_collection(
     }
     let mut write = write.clone();
     write.dry_run |= items(delete_options.get("dryRun")).any(|stage| stage == "All");
-    let listed = list::list(core, scope, options).await?;
+    let listed = list::list_of(core, Arc::clone(&row), scope, options).await?;
     // Acquire the concurrency permit for large requests now. Waiting for it later would suspend in-flight
     // deletions while they hold locks, and their webhook calls could time out.
     crate::offload::report_size(listed.items.iter().map(|object| object.json.len()).max().unwrap_or(0)).await;

@@ -15,7 +15,16 @@ use crate::{
 
 /// See [`crate::Registry::list`].
 pub(crate) async fn list(core: &Core, scope: &Scope, options: &ListOptions) -> Result<Listed, Status> {
-    let row = core.row(scope)?;
+    list_of(core, core.row(scope)?, scope, options).await
+}
+
+/// Like [`list`], for a resource that need not be in the catalog.
+pub(super) async fn list_of(
+    core: &Core,
+    row: Arc<Resource>,
+    scope: &Scope,
+    options: &ListOptions,
+) -> Result<Listed, Status> {
     row.require_verb("list")?;
     check_scope(&row, &scope.namespace, false)?;
     let selection =

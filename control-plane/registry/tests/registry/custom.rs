@@ -72,7 +72,7 @@ impl World {
         read().await
     }
 
-    async fn undefine(&self, name: &str) {
+    pub async fn undefine(&self, name: &str) {
         let target = definitions(name);
         self.registry.delete(&self.caller, &target, Value::Null, &WriteOptions::default()).await.unwrap();
         until("the CRD to go", async || self.read(&target).await.is_err_and(|why| why.code == 404)).await;
@@ -420,15 +420,17 @@ async fn deleting_a_crd_named_like_a_built_in_resource_keeps_its_objects_and_wat
 }
 
 #[tokio::test]
-async fn a_crd_with_a_built_in_kind_is_not_served() {
+async fn a_crd_with_a_built_in_kind_or_group_version_is_not_served() {
     let (world, group) = (world().await, "coordination.k8s.io");
     for (plural, kind) in [("aaa", "Lease"), ("bbb", "Raft")] {
         world.establish(&format!("{plural}.{group}"), definition_of(plural, group, kind)).await;
-        let target = Target::new(GroupVersionResource::new(group, "v1", plural), "d", "");
-        let object = json!({"apiVersion": format!("{group}/v1"), "kind": kind,
-            "metadata": {"name": "a"}, "spec": {"sail": "gaff"}});
-        let refusal = world.create_at(&target, object).await.err().map(|status| status.code);
-        assert_eq!(refusal, (kind == "Lease").then_some(404));
+        for version in ["v1", "v1beta1"] {
+            let target = Target::new(GroupVersionResource::new(group, version, plural), "d", "");
+            let object = json!({"apiVersion": format!("{group}/{version}"), "kind": kind,
+                "metadata": {"name": "a"}, "spec": {"sail": "gaff"}});
+            let refusal = world.create_at(&target, object).await.err().map(|status| status.code);
+            assert_eq!(refusal, (kind == "Lease" || version == "v1").then_some(404));
+        }
     }
 }
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use registry::{ListOptions, PatchBody, WatchOptions, WriteOptions};
+use registry::{ListOptions, Options, PatchBody, WatchOptions, WriteOptions};
 use serde_json::{Value, json};
 
 use crate::{
     custom::{boat, boats, definition, definitions},
-    support::{until, world},
+    support::{World, until, world},
 };
 
 /// Returns the schemas of the fields under `spec` in the CRD's version with the given index.
@@ -140,4 +140,59 @@ async fn emptied_stored_versions_default_to_the_storage_version() {
     let status = definitions("boats.example.com").subresource("status");
     let changed = world.merge(&status, json!({"status": {"storedVersions": []}})).await.unwrap();
     assert_eq!(changed["status"]["storedVersions"], json!(["v1"]));
+}
+
+#[tokio::test]
+async fn deleting_a_definition_without_served_versions_deletes_its_objects() {
+    let world = world().await;
+    let mut spec = world.define().await["spec"].take();
+    world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
+    spec["versions"].as_array_mut().unwrap().iter_mut().for_each(|version| version["served"] = json!(false));
+    world.merge(&definitions("boats.example.com"), json!({"spec": spec})).await.unwrap();
+    world.undefine("boats.example.com").await;
+    world.define().await;
+    world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_definition_that_a_finalizer_holds_stays_terminating() {
+    let world = world().await;
+    let (mut defined, target) = (definition(), definitions("boats.example.com"));
+    defined["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    world.define_as(defined).await;
+    world.registry.delete(&world.caller, &target, Value::Null, &WriteOptions::default()).await.unwrap();
+    let condition = async || world.read(&target).await.unwrap()["status"]["conditions"][2].take();
+    until("the cleanup", async || condition().await["reason"] == "InstanceDeletionCompleted").await;
+    assert_eq!(condition().await["status"], "True");
+    let row = world.registry.resource(&boats("v1", "").scope.resource).await.unwrap();
+    assert_eq!(row.listed_verbs(), ["delete", "deletecollection", "get", "list", "watch"]);
+}
+
+#[tokio::test]
+async fn a_name_stays_with_its_definition_across_restarts_and_passes_to_only_one_other() {
+    let world = world().await;
+    world.define().await;
+    let rivals = ["arks", "barks"];
+    let has = async |plural: &str, reason: &str| {
+        let found = world.read(&definitions(&format!("{plural}.example.com"))).await.unwrap();
+        found["status"].to_string().contains(reason)
+    };
+    for plural in rivals {
+        let mut rival = definition();
+        rival["metadata"]["name"] = json!(format!("{plural}.example.com"));
+        rival["spec"]["names"] =
+            json!({"plural": plural, "kind": plural.to_uppercase(), "shortNames": ["bo"]});
+        world.create_at(&definitions(""), rival).await.unwrap();
+        until("the conflict", async || has(plural, "ShortNamesConflict").await).await;
+    }
+    let other = World::start(world.kv.clone(), Options::default(), Default::default()).await;
+    until("the other server", async || {
+        other.read(&boats("v1", "a")).await.is_err_and(|why| why.message.contains("boats"))
+    })
+    .await;
+    assert!(has("arks", "ShortNamesConflict").await);
+    let release = json!({"spec": {"names": {"shortNames": null}}});
+    world.merge(&definitions("boats.example.com"), release).await.unwrap();
+    until("the name to pass on", async || has("arks", "InitialNamesAccepted").await).await;
+    assert!(has("barks", "ShortNamesConflict").await);
 }
