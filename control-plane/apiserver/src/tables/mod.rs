@@ -158,6 +158,9 @@ enum Columns {
 /// Returns the table printer for a resource. It uses the built-in columns or the CRD's printer columns, and
 /// falls back to Name and Age.
 pub fn printer(row: &Resource, subresource: &str) -> Printer {
+    if subresource == "scale" && row.is_custom() {
+        return Printer::custom(custom::scale_columns());
+    }
     if subresource == "scale" {
         return Printer::builtin(workloads::SCALE, "", subresource);
     }
