@@ -41,6 +41,8 @@ pub struct ResourceDoc<'a> {
     pub version: &'a str,
     /// The object kind, such as `Pod`.
     pub kind: &'a str,
+    /// The kind of a list of objects, such as `PodList`.
+    pub list_kind: &'a str,
     /// The plural resource name used in paths.
     pub plural: &'a str,
     /// Whether the resource is namespaced.

@@ -11,6 +11,9 @@ use crate::schema::{Field, Format, ListKind, Shape, Table, TypeId};
 /// The extension that allows undeclared fields in an object.
 const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 
+/// The extension that lists the fields which a field selector may name.
+const SELECTABLE: &str = "x-kubernetes-selectable-fields";
+
 /// The OpenAPI version to generate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dialect {
@@ -48,12 +51,12 @@ impl Schemas {
     }
 
     /// Synthesizes the list schema of a custom kind, since CRD tables do not define one.
-    pub(super) fn add_custom_list(&mut self, gvk: &GroupVersionKind, item: &str) -> String {
-        let name = format!("{item}List");
+    pub(super) fn add_custom_list(&mut self, gvk: &GroupVersionKind, list_kind: &str, item: &str) -> String {
+        let name = format!("{}{list_kind}", item.strip_suffix(gvk.kind.as_str()).unwrap_or(item));
         let meta = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
         self.add_named(meta);
-        let list_gvk = GroupVersionKind::new(&gvk.group, &gvk.version, &format!("{}List", gvk.kind));
-        let schema = json!({
+        let list_gvk = GroupVersionKind::new(&gvk.group, &gvk.version, list_kind);
+        let mut schema = json!({
             "description": format!("{} is a list of {}", list_gvk.kind, gvk.kind),
             "type": "object",
             "required": ["items"],
@@ -65,6 +68,9 @@ impl Schemas {
             },
             "x-kubernetes-group-version-kind": [gvk_value(&list_gvk)],
         });
+        if let Some(fields) = self.done.get(item).and_then(|item| item.get(SELECTABLE)) {
+            schema[SELECTABLE] = fields.clone();
+        }
         self.done.insert(name.clone(), schema);
         name
     }
@@ -130,6 +136,50 @@ impl Schemas {
             }
             version_2::simplify(&mut schema);
         }
+        self.expand(&mut schema);
+        self.add_standard_fields(&mut schema)?;
+        Some(schema)
+    }
+
+    /// Spells out what the extensions of a CRD schema imply, for clients that do not know them.
+    fn expand(&mut self, schema: &mut Map<String, Value>) {
+        for (key, below) in schema.iter_mut() {
+            match (key.as_str(), below) {
+                ("properties", Value::Object(all)) => {
+                    all.values_mut().filter_map(Value::as_object_mut).for_each(|of| self.expand(of));
+                }
+                ("items" | "additionalProperties", Value::Object(of)) => self.expand(of),
+                _ => {}
+            }
+        }
+        let is_v3 = self.dialect == Dialect::V3;
+        let [is_union, is_resource, is_open] =
+            ["x-kubernetes-int-or-string", "x-kubernetes-embedded-resource", PRESERVE]
+                .map(|key| schema.get(key) == Some(&Value::Bool(true)));
+        if is_union && is_v3 {
+            let both = json!([{"type": "integer"}, {"type": "string"}]);
+            let is_first = schema.get("allOf").is_some_and(|all| all[0]["anyOf"] == both);
+            if !is_first
+                && *schema.entry("anyOf").or_insert_with(|| both.clone()) != both
+                && let Value::Array(all) = schema.entry("allOf").or_insert_with(|| json!([]))
+            {
+                all.insert(0, json!({ "anyOf": both }));
+            }
+        }
+        if is_resource
+            && (is_v3 || !is_open)
+            && self.add_standard_fields(schema).is_some()
+            && let Value::Array(required) = schema.entry("required").or_insert_with(|| json!([]))
+        {
+            for name in ["kind", "apiVersion"].map(Value::from) {
+                if !required.contains(&name) {
+                    required.push(name);
+                }
+            }
+        }
+    }
+
+    fn add_standard_fields(&mut self, schema: &mut Map<String, Value>) -> Option<()> {
         // Copy the standard fields from a built-in kind, so that `kubectl explain` shows upstream's
         // descriptions.
         let builtin = Table::builtin();
@@ -139,7 +189,7 @@ impl Schemas {
         for field in fields.iter().filter(|f| matches!(f.name.as_str(), "apiVersion" | "kind" | "metadata")) {
             properties[&field.name] = self.field(builtin, field);
         }
-        Some(schema)
+        Some(())
     }
 
     /// Whether an OpenAPI v2 schema is being generated for a custom resource. kubectl validates objects

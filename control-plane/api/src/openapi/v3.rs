@@ -171,7 +171,7 @@ fn list_schema(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut 
     let gvk = &operation.gvk;
     if resource.table.is_custom() {
         let item = schemas.add_kind(resource.table, gvk)?;
-        return Some(schemas.add_custom_list(gvk, &item));
+        return Some(schemas.add_custom_list(gvk, resource.list_kind, &item));
     }
     let list = GroupVersionKind::new(&gvk.group, &gvk.version, &format!("{}List", gvk.kind));
     schemas.add_kind(resource.table, &list)

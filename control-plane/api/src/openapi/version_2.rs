@@ -13,6 +13,7 @@ pub(super) fn simplify(schema: &mut Map<String, Value>) {
     for word in UNIONS {
         schema.remove(word);
     }
+    schema.remove("default");
     let is_open = schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true));
     let is_nullable = schema.remove("nullable") == Some(Value::Bool(true));
     if is_open || is_nullable {

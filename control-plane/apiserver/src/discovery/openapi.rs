@@ -72,6 +72,7 @@ fn describe(row: &Resource) -> ResourceDoc<'_> {
         group: &row.group,
         version: &row.version,
         kind: &row.kind,
+        list_kind: &row.list_kind,
         plural: &row.plural,
         namespaced: row.namespaced,
         verbs: as_strs(&row.verbs),

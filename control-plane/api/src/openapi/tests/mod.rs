@@ -20,6 +20,7 @@ fn deployments() -> ResourceDoc<'static> {
         group: "apps",
         version: "v1",
         kind: "Deployment",
+        list_kind: "DeploymentList",
         plural: "deployments",
         namespaced: true,
         verbs: VERBS.to_vec(),
@@ -41,6 +42,7 @@ fn boats(table: &Table) -> ResourceDoc<'_> {
         group: "example.com",
         version: "v1",
         kind: "Boat",
+        list_kind: "BoatList",
         plural: "boats",
         namespaced: false,
         verbs: VERBS.to_vec(),
@@ -209,4 +211,24 @@ fn v2_omits_properties_if_unknown_fields_are_preserved() {
     assert_eq!(some["properties"]["crew"], json!({}));
     assert_eq!(some["required"], json!(["n"]));
     assert!(some["properties"].get("metadata").is_some());
+}
+
+#[test]
+fn extensions_are_spelled_out_and_a_list_has_its_declared_kind() {
+    let selectable = "x-kubernetes-selectable-fields";
+    let schema = json!({"type": "object", selectable: [{"fieldPath": "port"}], "properties": {
+        "port": {"x-kubernetes-int-or-string": true, "default": 1},
+        "inner": {"type": "object", "x-kubernetes-embedded-resource": true, "properties": {"n": {"type": "integer"}}}}});
+    let table = Table::custom(&GroupVersionKind::new("example.com", "v1", "Boat"), &schema).unwrap();
+    let resources = [ResourceDoc { list_kind: "Fleet", ..boats(&table) }];
+    let (old, new) = (v2::document(&resources), v3::group_document(&resources));
+    let (old, new) = (&old["definitions"], &new["components"]["schemas"]);
+    for schemas in [old, new] {
+        let inner = &schemas["com.example.v1.Boat"]["properties"]["inner"];
+        assert_eq!(inner["required"], json!(["kind", "apiVersion"]));
+        assert!(inner["properties"]["metadata"].is_object());
+    }
+    assert_eq!(old["com.example.v1.Boat"]["properties"]["port"], json!({"x-kubernetes-int-or-string": true}));
+    assert_eq!(new["com.example.v1.Boat"]["properties"]["port"]["anyOf"][1]["type"], "string");
+    assert_eq!(new["com.example.v1.Fleet"][selectable], schema[selectable]);
 }
