@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, pin::Pin, sync::Arc};
 use api::{Status, objects::Fence};
 use bytes::Bytes;
 use futures::Stream;
+use parking_lot::Mutex;
 use serde_json::Value;
 
 use crate::{AuditAnnotations, Json, outbound::WriteGuard, strategy::Selectable};
@@ -156,6 +157,20 @@ pub struct WriteOptions {
     pub audit: AuditAnnotations,
     /// Checks the final object of a create, update or patch before it is validated.
     pub guard: Option<Arc<dyn WriteGuard>>,
+    /// Collects the warnings of decoding and admission, which a failed write cannot return.
+    #[doc(hidden)]
+    pub warnings: Option<Arc<Mutex<Vec<String>>>>,
+}
+
+impl WriteOptions {
+    /// Keeps a warning in case the write fails.
+    pub(crate) fn warn(&self, warning: &str) {
+        let Some(all) = &self.warnings else { return };
+        let mut all = all.lock();
+        if all.len() < crate::limits::WARNINGS_MAX {
+            all.push(warning.to_owned());
+        }
+    }
 }
 
 /// A patch, already parsed.

@@ -47,7 +47,11 @@ pub async fn write(
         _ => (Write::Delete(delete_options(context, &bytes)?), Vec::new()),
     };
     context.warnings.lock().extend(warnings);
-    let written = authorized.write(write, options).await.map_err(|why| patched_uid(context, row, why))?;
+    let collected = options.warnings.get_or_insert_default().clone();
+    let written = authorized.write(write, options).await.map_err(|why| {
+        context.warnings.lock().append(&mut collected.lock());
+        patched_uid(context, row, why)
+    })?;
     context.warnings.lock().extend(written.warnings);
     object::respond(context, row, wanted, written.code, written.json)
 }

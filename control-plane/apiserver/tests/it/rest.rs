@@ -462,6 +462,9 @@ async fn an_error_response_carries_warnings() {
     let response = cluster.admin().await.open(Method::GET, path, "", "").await;
     assert_eq!(response.status(), 404);
     assert!(response.headers()["warning"].to_str().unwrap().contains("deprecated"));
+    let response = cluster.admin().await.open(Method::POST, CONFIG_MAPS, "", r#"{"metadat": {}}"#).await;
+    assert_eq!(response.status(), 422);
+    assert!(response.headers()["warning"].to_str().unwrap().contains("unknown field"));
 }
 
 #[tokio::test]

@@ -343,6 +343,7 @@ impl<'a> Request<'a> {
     /// Sends a warning to the client with the response.
     pub fn warn(&self, warning: &str) {
         self.warnings.record(warning);
+        self.write.warn(warning);
     }
 
     /// Adds an annotation to the audit event. The key needs a prefix, as in `example.com/reason`.

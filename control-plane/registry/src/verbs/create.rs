@@ -32,6 +32,7 @@ pub(crate) async fn create(call: Call<'_>, mut body: Value) -> Result<Written, S
     let mut warnings = decode::check(&row.gvk(), row.schema.as_ref(), &mut body, options.field_validation)?;
     metadata::identify(&row, target, &mut body)?;
     warnings.extend(metadata::drop_repeated_owners(&mut body, false));
+    warnings.iter().for_each(|warning| options.warn(warning));
     decode::to_stored(&row, &mut body);
     let is_node = api::identity::node_of(&caller.user, &caller.groups).is_some();
     let registers = (is_node && row.has(WriteRule::Registration)).then(|| body.clone());

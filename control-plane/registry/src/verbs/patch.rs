@@ -145,6 +145,7 @@ impl Patcher<'_> {
             };
             decode::check_patched(&self.kind, self.schema.as_ref(), &mut patched, self.options, refuse)?
         };
+        warnings.iter().for_each(|warning| self.options.warn(warning));
         if meta::name(&patched).is_empty() {
             let name = &self.target.name;
             return Err(Status::bad_request(format!(

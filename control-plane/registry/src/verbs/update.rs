@@ -23,6 +23,7 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
         decode::check(&facet.kind(&row), facet.schema(&row).as_ref(), &mut body, options.field_validation)?;
     metadata::identify(&row, target, &mut body)?;
     warnings.extend(metadata::drop_repeated_owners(&mut body, false));
+    warnings.iter().for_each(|warning| options.warn(warning));
     let unconditional = matches!(meta::resource_version(&body), "" | "0");
     facet.to_stored(&row, &mut body);
     if facet == Facet::Status {
