@@ -34,7 +34,9 @@ pub(super) fn plan(
     };
     let (disrupted, recheck) = pending_disruptions(before.disrupted_pods.unwrap_or_default(), selected, ages);
     let counts = |pod: &&Arc<Pod>| {
-        pods::is_active(pod) && pods::is_ready(pod) && !disrupted.contains_key(refs::name(&***pod))
+        let is_leaving =
+            pod.metadata.deletion_timestamp.is_some() || disrupted.contains_key(refs::name(&***pod));
+        pods::is_ready(pod) && !is_leaving
     };
     let healthy = number(selected.iter().filter(counts).count());
     let allowed = if expected == 0 { 0 } else { (healthy - desired).max(0) };
@@ -173,6 +175,15 @@ mod tests {
         for (spec, ready, all, wanted, expect) in cases {
             assert_eq!(check(spec.clone(), ready, all, wanted), expect, "{spec} {ready} of {all}");
         }
+    }
+
+    #[test]
+    fn only_the_ready_condition_decides_whether_a_finished_pod_is_healthy() {
+        let budget = serde_json::from_value(json!({"spec": {"minAvailable": 0}})).unwrap();
+        let status = json!({"phase": "Succeeded", "conditions": [{"type": "Ready", "status": "True"}]});
+        let pods = [Arc::new(serde_json::from_value(json!({"status": status})).unwrap())];
+        let (status, _) = plan(&budget, &pods, None, &BTreeMap::new(), Timestamp::UNIX_EPOCH);
+        assert_eq!(status.current_healthy, Some(1));
     }
 
     #[test]
