@@ -81,6 +81,8 @@ mod verbs;
 
 pub use admission::pod_security;
 pub use audit::AuditAnnotations;
+#[doc(hidden)]
+pub use catalog::autoscaler::autoscaler_in_v2;
 pub use catalog::{
     Catalog, Conversion, Resource, Schema, Subresource,
     converter::{ConversionFn, Converter},

@@ -20,6 +20,7 @@ use crate::{
     execute::List,
     limits,
     reply::{self, BoxError, Reply, Response},
+    tables,
 };
 
 /// Builds a list response in the negotiated representation.
@@ -37,7 +38,10 @@ pub(super) async fn respond(
     })
 }
 
-async fn encode(context: &Context, row: &Resource, wanted: Representation, listed: Listed) -> Reply {
+async fn encode(context: &Context, row: &Resource, wanted: Representation, mut listed: Listed) -> Reply {
+    if wanted.shape == Shape::Table {
+        tables::sort_rows(row, &mut listed.items);
+    }
     if wanted.encoding == Encoding::Protobuf {
         return in_protobuf(row, wanted, listed).await;
     }

@@ -9,11 +9,13 @@ use super::{Row, age::human_duration};
 
 /// The placeholder for an empty value.
 pub const NONE: &str = "<none>";
+/// The placeholder for an optional field that is absent.
+pub const UNSET: &str = "<unset>";
 /// The placeholder for an unknown time.
 pub const UNKNOWN: &str = "<unknown>";
 
 /// Maximum list items shown in one cell.
-const SHOWN_MAX: usize = 3;
+pub const SHOWN_MAX: usize = 3;
 
 /// The integer at a JSON pointer, or 0.
 pub fn number(value: &Value, pointer: &str) -> i64 {
@@ -53,6 +55,13 @@ pub fn name(row: Row<'_>) -> Value {
     text(row.object, "/metadata/name").into()
 }
 
+/// The name of a class, marked if one of the `annotations` makes it the default.
+pub fn class_name(row: Row<'_>, annotations: &[&str]) -> Value {
+    let name = text(row.object, "/metadata/name");
+    let is_default = annotations.iter().any(|key| api::meta::annotation(row.object, key) == Some("true"));
+    if is_default { format!("{name} (default)").into() } else { name.into() }
+}
+
 /// Time since creation.
 pub fn age(row: Row<'_>) -> Value {
     since(row, text(row.object, "/metadata/creationTimestamp")).into()
@@ -82,12 +91,21 @@ pub fn plain(value: Option<&Value>) -> String {
     }
 }
 
+/// Returns the string at a JSON pointer, even an empty one, or `<unset>` if there is none.
+pub fn or_unset(value: &Value, pointer: &str) -> Value {
+    value.at(pointer).and_then(Value::as_str).unwrap_or(UNSET).into()
+}
+
 /// Joins and truncates a list, as in `a,b,c + 2 more...`.
 pub fn join_truncated(list: &[String]) -> String {
+    join_first(list, SHOWN_MAX, ",")
+}
+
+/// Joins the first `max` items of a list, and counts the others.
+pub fn join_first(list: &[String], max: usize, separator: &str) -> String {
     match list.len() {
-        0 => NONE.into(),
-        n if n <= SHOWN_MAX => list.join(","),
-        n => format!("{} + {} more...", list[..SHOWN_MAX].join(","), n - SHOWN_MAX),
+        n if n <= max => list.join(separator),
+        n => format!("{} + {} more...", list[..max].join(separator), n - max),
     }
 }
 
@@ -114,8 +132,7 @@ pub fn labels(map: Option<&Value>) -> String {
 
 /// A label selector as kubectl writes it: `a=b,c in (x,y),!d`, or `<none>`.
 pub fn selector(selector: Option<&Value>) -> String {
-    let mut terms = selector.map(api::selector::terms).unwrap_or_default();
-    terms.sort_unstable();
+    let terms = selector.map(api::selector::terms).unwrap_or_default();
     if terms.is_empty() { NONE.into() } else { terms.join(",") }
 }
 

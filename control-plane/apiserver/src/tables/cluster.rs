@@ -69,7 +69,7 @@ const TAINT_RULES: &[Column] = &[
 ];
 
 const MIGRATIONS: &[Column] = &[
-    NAME,
+    Column { format: "", ..NAME },
     column("Resource", "The resource being migrated.", |row| {
         let (resource, group) =
             (text(row.object, "/spec/resource/resource"), text(row.object, "/spec/resource/group"));
@@ -78,7 +78,7 @@ const MIGRATIONS: &[Column] = &[
     column("Status", "The status of the migration.", |row| {
         let state =
             ["Succeeded", "Failed", "Running"].into_iter().find(|kind| cell::condition(row.object, kind));
-        state.unwrap_or("Pending").into()
+        state.unwrap_or("Unknown").into()
     }),
 ];
 
@@ -109,7 +109,11 @@ const NODES: &[Column] = &[
     wide("External-IP", "The external IP address of the node.", |row| address(row, "ExternalIP").into()),
     wide("OS-Image", "The operating system image of the node.", |row| node_info_field(row, "osImage").into()),
     wide("Kernel-Version", "The kernel version of the node.", |row| {
-        node_info_field(row, "kernelVersion").into()
+        let kernel = node_info_field(row, "kernelVersion");
+        match text(row.object, "/status/nodeInfo/architecture") {
+            "" => kernel.into(),
+            architecture => format!("{kernel} ({architecture})").into(),
+        }
     }),
     wide("Container-Runtime", "The container runtime version of the node.", |row| {
         node_info_field(row, "containerRuntimeVersion").into()
@@ -117,7 +121,7 @@ const NODES: &[Column] = &[
 ];
 
 fn node_status(row: Row<'_>) -> Value {
-    let ready = items(row.object, "/status/conditions").find(|c| text(c, "/type") == "Ready");
+    let ready = items(row.object, "/status/conditions").rfind(|c| text(c, "/type") == "Ready");
     let mut status = match ready.map(|c| text(c, "/status")) {
         Some("True") => "Ready".to_owned(),
         Some(_) => "NotReady".to_owned(),
@@ -175,7 +179,11 @@ const EVENTS: &[Column] = &[
     ),
     column("Object", "The object that this event is about", |row| {
         let about = regarding(row.object);
-        format!("{}/{}", text(about, "/kind").to_lowercase(), text(about, "/name")).into()
+        let kind = text(about, "/kind").to_lowercase();
+        match text(about, "/name") {
+            "" => kind.into(),
+            name => format!("{kind}/{name}").into(),
+        }
     }),
     wide("Subobject", "The part of the object that this event is about", |row| {
         text(regarding(row.object), "/fieldPath").into()
@@ -188,10 +196,8 @@ const EVENTS: &[Column] = &[
     wide("First Seen", "Time this event was first seen", |row| {
         cell::since(row, first_seen(row.object)).into()
     }),
-    wide("Count", "The number of times this event has occurred", |row| {
-        occurrences(row.object).to_string().into()
-    }),
-    wide("Name", "Name of the event", cell::name),
+    wide("Count", "The number of times this event has occurred", |row| occurrences(row.object).into()),
+    Column { priority: 1, ..NAME },
 ];
 
 fn regarding(event: &Value) -> &Value {
@@ -205,7 +211,10 @@ fn first_of<'a>(event: &'a Value, pointers: &[&str]) -> &'a str {
 }
 
 fn last_seen(event: &Value) -> &str {
-    first_of(event, &["/series/lastObservedTime", "/lastTimestamp", "/deprecatedLastTimestamp", "/eventTime"])
+    match first_of(event, &["/series/lastObservedTime", "/lastTimestamp", "/deprecatedLastTimestamp"]) {
+        "" => first_seen(event),
+        time => time,
+    }
 }
 
 fn first_seen(event: &Value) -> &str {
@@ -218,13 +227,14 @@ fn occurrences(event: &Value) -> i64 {
 }
 
 fn source(event: &Value) -> String {
-    let of = |new: &str, old: &str| first_of(event, &[new, old]).to_owned();
-    let component = match first_of(event, &["/source/component", "/deprecatedSource/component"]) {
-        "" => of("/reportingComponent", "/reportingController"),
-        component => component.to_owned(),
-    };
-    let host = of("/source/host", "/deprecatedSource/host");
-    if host.is_empty() { component } else { format!("{component}, {host}") }
+    let component = first_of(
+        event,
+        &["/source/component", "/deprecatedSource/component", "/reportingComponent", "/reportingController"],
+    );
+    match first_of(event, &["/source/host", "/deprecatedSource/host", "/reportingInstance"]) {
+        "" => component.to_owned(),
+        host => format!("{component}, {host}"),
+    }
 }
 
 const LEASES: &[Column] = &[
@@ -269,8 +279,8 @@ const COMPONENTS: &[Column] = &[
     NAME,
     column("Status", "Status of the component conditions", |row| match health(row, "/status") {
         "True" => "Healthy".into(),
-        "False" => "Unhealthy".into(),
-        _ => "Unknown".into(),
+        "" => "Unknown".into(),
+        _ => "Unhealthy".into(),
     }),
     column("Message", "Message of the component conditions", |row| health(row, "/message").into()),
     column("Error", "Error of the component conditions", |row| health(row, "/error").into()),
@@ -298,10 +308,7 @@ const CLAIMS: &[Column] = &[
 
 const SLICES: &[Column] = &[
     NAME,
-    column("Node", "The node, if local.", |row| match text(row.object, "/spec/nodeName") {
-        "" => "<unset>".into(),
-        node => node.into(),
-    }),
+    column("Node", "The node, if local.", |row| text(row.object, "/spec/nodeName").into()),
     column("Driver", "The driver that provides the devices.", |row| text(row.object, "/spec/driver").into()),
     column("Pool", "The resource pool of the slice.", |row| text(row.object, "/spec/pool/name").into()),
     AGE,

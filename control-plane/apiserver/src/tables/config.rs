@@ -4,21 +4,21 @@ use serde_json::Value;
 
 use super::{
     AGE, CREATED_AT, Column, NAME, Row, Tables,
-    cell::{self, count, entries, items, text},
-    number as numeric, text as column,
+    cell::{self, count, entries, text},
+    text as column,
 };
 
 pub(super) const TABLES: Tables = &[
     ("", "configmaps", CONFIG_MAPS),
     ("", "secrets", SECRETS),
-    ("", "serviceaccounts", SERVICE_ACCOUNTS),
+    ("", "serviceaccounts", &[NAME, AGE]),
     ("", "resourcequotas", QUOTAS),
     ("", "limitranges", &[NAME, CREATED_AT]),
 ];
 
 const CONFIG_MAPS: &[Column] = &[
     NAME,
-    numeric("Data", "Number of entries.", |row| {
+    column("Data", "Number of entries.", |row| {
         (count(entries(row.object, "/data")) + count(entries(row.object, "/binaryData"))).into()
     }),
     AGE,
@@ -29,15 +29,7 @@ const SECRETS: &[Column] = &[
     column("Type", "Used to facilitate programmatic handling of secret data.", |row| {
         text(row.object, "/type").into()
     }),
-    numeric("Data", "Number of entries.", |row| count(entries(row.object, "/data")).into()),
-    AGE,
-];
-
-const SERVICE_ACCOUNTS: &[Column] = &[
-    NAME,
-    numeric("Secrets", "Number of secrets that pods of this account may use.", |row| {
-        count(items(row.object, "/secrets")).into()
-    }),
+    column("Data", "Number of entries.", |row| count(entries(row.object, "/data")).into()),
     AGE,
 ];
 

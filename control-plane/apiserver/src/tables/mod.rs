@@ -12,12 +12,14 @@ mod policy;
 mod storage;
 mod workloads;
 
+use std::sync::Arc;
+
 use api::{
     Status, meta,
     scan::{self, Selection},
 };
 use jiff::Timestamp;
-use registry::{Json, Resource};
+use registry::{Encoded, Json, Resource};
 use serde_json::{Value, json};
 
 pub use age::human_duration;
@@ -48,7 +50,7 @@ pub struct Column {
     pub cell: fn(Row<'_>) -> Value,
 }
 
-/// Defines a string column.
+/// Defines a string column. As upstream, some of these hold numbers or booleans.
 const fn text(name: &'static str, description: &'static str, cell: fn(Row<'_>) -> Value) -> Column {
     Column { name, kind: "string", format: "", priority: 0, description, cell }
 }
@@ -204,6 +206,7 @@ impl Printer {
         };
         out.extend_from_slice(br#"{"cells":"#);
         row.write_cells(out, now);
+        write_conditions(out, row.completion);
         out.extend_from_slice(br#","object":"#);
         match include {
             IncludeObject::None => out.extend_from_slice(b"null"),
@@ -236,6 +239,7 @@ impl Printer {
         {
             out.extend_from_slice(br#"{"cells":"#);
             serde_json::to_writer(&mut *out, &self.cells(&selected, now))?;
+            write_conditions(out, self.completion(&selected));
             out.extend_from_slice(br#","object":"#);
             if include == IncludeObject::Metadata {
                 write_partial_object(out, metadata, meta_version);
@@ -259,13 +263,21 @@ impl Printer {
     /// Renders the row of one object.
     pub fn row(&self, object: &Value, include: IncludeObject, meta_version: &str, now: Timestamp) -> Value {
         let cells = self.cells(object, now);
-        match include {
+        let mut row = match include {
             IncludeObject::None => json!({"cells": cells, "object": null}),
             IncludeObject::Object => json!({"cells": cells, "object": object}),
             IncludeObject::Metadata => {
                 json!({"cells": cells, "object": meta::partial_object(object, meta_version)})
             }
+        };
+        if let Some(completion) = self.completion(object) {
+            row["conditions"] = completion.conditions();
         }
+        row
+    }
+
+    fn completion(&self, object: &Value) -> Option<pods::Completion> {
+        pods::Completion::of(object).filter(|_| self.is_pods)
     }
 
     /// Builds a `Table` from rendered rows.
@@ -282,6 +294,21 @@ impl Printer {
             "columnDefinitions": columns,
             "rows": rows,
         })
+    }
+}
+
+fn write_conditions(out: &mut Vec<u8>, completion: Option<pods::Completion>) {
+    if let Some(completion) = completion {
+        out.extend_from_slice(br#","conditions":"#);
+        out.extend_from_slice(api::json::canonical(&completion.conditions()).as_bytes());
+    }
+}
+
+/// Sorts a page of objects into the order of their rows. FlowSchemas are shown in the order in which they are
+/// matched, and all other kinds in the order of the list.
+pub(crate) fn sort_rows(row: &Resource, objects: &mut [Arc<Encoded>]) {
+    if (row.group.as_str(), row.plural.as_str()) == (policy::FLOW, "flowschemas") {
+        policy::sort_by_precedence(objects);
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tables for Services and other networking resources.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::{
@@ -39,18 +41,21 @@ fn external_ip(service: &Value) -> String {
     match text(service, "/spec/type") {
         "ExternalName" => text(service, "/spec/externalName").to_owned(),
         "LoadBalancer" => {
-            let balanced =
-                items(service, "/status/loadBalancer/ingress").map(|entry| match text(entry, "/ip") {
-                    "" => text(entry, "/hostname"),
-                    ip => ip,
-                });
-            let mut all: Vec<&str> = balanced.filter(|a| !a.is_empty()).collect();
+            let mut all = load_balancer_addresses(service);
             all.extend(external);
             if all.is_empty() { "<pending>".into() } else { all.join(",") }
         }
         _ if external.is_empty() => cell::NONE.into(),
         _ => external.join(","),
     }
+}
+
+/// Returns the IP address or else the host name of each load balancer, sorted and without duplicates.
+fn load_balancer_addresses(object: &Value) -> Vec<&str> {
+    let addresses = items(object, "/status/loadBalancer/ingress").filter_map(|entry| {
+        [text(entry, "/ip"), text(entry, "/hostname")].into_iter().find(|a| !a.is_empty())
+    });
+    addresses.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 fn ports(service: &Value) -> String {
@@ -67,6 +72,9 @@ const ENDPOINTS: &[Column] =
     &[NAME, column("Endpoints", "Addresses with their ports.", |row| endpoints(row.object).into()), AGE];
 
 fn endpoints(object: &Value) -> String {
+    if items(object, "/subsets").next().is_none() {
+        return cell::NONE.into();
+    }
     let mut all = Vec::new();
     for subset in items(object, "/subsets") {
         let addresses = || items(subset, "/addresses").map(|a| text(a, "/ip"));
@@ -93,36 +101,29 @@ const ENDPOINT_SLICES: &[Column] = &[
             None => text(p, "/name").to_owned(),
         };
         let all: Vec<String> = items(row.object, "/ports").map(port).collect();
-        if all.is_empty() { "<unset>".into() } else { cell::join_truncated(&all).into() }
+        truncated_or_unset(&all)
     }),
     column("Endpoints", "Addresses.", |row| {
         let all = items(row.object, "/endpoints").flat_map(|e| items(e, "/addresses"));
         let all: Vec<String> = all.filter_map(Value::as_str).map(str::to_owned).collect();
-        if all.is_empty() { "<unset>".into() } else { cell::join_truncated(&all).into() }
+        truncated_or_unset(&all)
     }),
     AGE,
 ];
 
+fn truncated_or_unset(list: &[String]) -> Value {
+    let joined = cell::join_truncated(list);
+    if joined.is_empty() { cell::UNSET.into() } else { joined.into() }
+}
+
 const INGRESSES: &[Column] = &[
     NAME,
-    column("Class", "The IngressClass.", |row| match text(row.object, "/spec/ingressClassName") {
-        "" => match row.object.pointer("/metadata/annotations/kubernetes.io~1ingress.class") {
-            Some(Value::String(class)) => class.clone().into(),
-            _ => cell::NONE.into(),
-        },
-        class => class.into(),
+    column("Class", "The IngressClass.", |row| {
+        cell::or_none(text(row.object, "/spec/ingressClassName")).into()
     }),
-    column("Hosts", "Hosts the rules are for.", |row| {
-        let hosts = items(row.object, "/spec/rules").map(|r| text(r, "/host")).filter(|h| !h.is_empty());
-        let hosts: Vec<String> = hosts.map(str::to_owned).collect();
-        if hosts.is_empty() { "*".into() } else { cell::join_truncated(&hosts).into() }
-    }),
+    column("Hosts", "Hosts the rules are for.", |row| hosts(row.object).into()),
     column("Address", "The load balancer addresses.", |row| {
-        let address = |entry: &Value| match text(entry, "/ip") {
-            "" => text(entry, "/hostname").to_owned(),
-            ip => ip.to_owned(),
-        };
-        items(row.object, "/status/loadBalancer/ingress").map(address).collect::<Vec<_>>().join(",").into()
+        load_balancer_addresses(row.object).join(",").into()
     }),
     column("Ports", "The ports of the Ingress.", |row| match items(row.object, "/spec/tls").next() {
         Some(_) => "80, 443".into(),
@@ -131,8 +132,21 @@ const INGRESSES: &[Column] = &[
     AGE,
 ];
 
+/// Returns the first hosts of an Ingress. The count of the others includes rules without a host.
+fn hosts(ingress: &Value) -> String {
+    let mut rules = items(ingress, "/spec/rules");
+    let count = rules.len();
+    let named = rules.by_ref().map(|rule| text(rule, "/host")).filter(|host| !host.is_empty());
+    let shown = named.take(cell::SHOWN_MAX).collect::<Vec<_>>().join(",");
+    match rules.next() {
+        Some(_) => format!("{shown} + {} more...", count - cell::SHOWN_MAX),
+        None if shown.is_empty() => "*".into(),
+        None => shown,
+    }
+}
+
 const INGRESS_CLASSES: &[Column] = &[
-    NAME,
+    Column { cell: |row| cell::class_name(row, &["ingressclass.kubernetes.io/is-default-class"]), ..NAME },
     column("Controller", "The controller that implements this class.", |row| {
         text(row.object, "/spec/controller").into()
     }),
@@ -163,7 +177,7 @@ const IP_ADDRESSES: &[Column] = &[
         let (group, resource, namespace, name) = (of("group"), of("resource"), of("namespace"), of("name"));
         let resource = if group.is_empty() { resource } else { format!("{resource}.{group}") };
         let place = if namespace.is_empty() { name } else { format!("{namespace}/{name}") };
-        format!("{resource}/{place}").into()
+        format!("{}/{place}", resource.to_lowercase()).into()
     }),
 ];
 

@@ -7,7 +7,7 @@ use api::{
     scan::{self, Selection},
 };
 use jiff::Timestamp;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     AGE, Column, NAME, Row, Tables,
@@ -70,10 +70,37 @@ const PODS: &[Column] = &[
     wide("Readiness Gates", "Additional conditions that readiness depends on.", readiness_gates),
 ];
 
+/// How a pod finished.
+#[derive(Clone, Copy)]
+pub(super) enum Completion {
+    Succeeded,
+    Failed,
+}
+
+impl Completion {
+    pub(super) fn of(pod: &Value) -> Option<Self> {
+        match text(pod, "/status/phase") {
+            "Succeeded" => Some(Self::Succeeded),
+            "Failed" => Some(Self::Failed),
+            _ => None,
+        }
+    }
+
+    /// Returns the conditions of the pod's row, which let a client hide finished pods.
+    pub(super) fn conditions(self) -> Value {
+        let (reason, message) = match self {
+            Self::Succeeded => ("Succeeded", "The pod has completed successfully."),
+            Self::Failed => ("Failed", "The pod failed."),
+        };
+        json!([{"type": "Completed", "status": "True", "reason": reason, "message": message}])
+    }
+}
+
 /// The parts of a pod's row that do not depend on the current time.
 pub(super) struct CachedRow {
     /// The position of the metadata in the pod's JSON.
     pub(super) metadata: Range<usize>,
+    pub(super) completion: Option<Completion>,
     /// The cells as a JSON array, excluding Restarts and Age, which are inserted at offset `gap`.
     cells: Box<[u8]>,
     gap: usize,
@@ -100,6 +127,7 @@ impl CachedRow {
         cells.push(b']');
         Some(Self {
             metadata: start..start + metadata.len(),
+            completion: Completion::of(&object),
             cells: cells.into(),
             gap,
             restarts: sum.restarts,
@@ -160,10 +188,9 @@ fn summary(row: Row<'_>) -> Summary {
         main_containers(pod, &mut sum);
     }
     if cell::is_deleted(pod) {
-        let phase = text(pod, "/status/phase");
         if text(pod, "/status/reason") == "NodeLost" {
             sum.status = "Unknown".into();
-        } else if !matches!(phase, "Succeeded" | "Failed") {
+        } else if Completion::of(pod).is_none() {
             sum.status = "Terminating".into();
         }
     }
@@ -200,7 +227,7 @@ fn initialization(pod: &Value, sidecars: &[&str], sum: &mut Summary) -> (bool, (
 }
 
 fn main_containers(pod: &Value, sum: &mut Summary) {
-    let mut running = false;
+    let (mut running, mut failure) = (false, None);
     for container in items(pod, "/status/containerStatuses").rev() {
         sum.count(container);
         let waiting = text(container, "/state/waiting/reason");
@@ -209,13 +236,23 @@ fn main_containers(pod: &Value, sum: &mut Summary) {
             sum.status = waiting.into();
         } else if let Some(ended) = ended {
             sum.status = termination(ended);
+            if number(ended, "/exitCode") != 0 {
+                failure = Some(sum.status.clone());
+            }
         } else if flag(container, "/ready") && has(container, "/state/running") {
             running = true;
             sum.ready += 1;
         }
     }
-    if sum.status == "Completed" && running {
-        sum.status = if cell::condition(pod, "Ready") { "Running".into() } else { "NotReady".into() };
+    if sum.status != "Completed" {
+        return;
+    }
+    if running && cell::condition(pod, "Ready") {
+        sum.status = "Running".into();
+    } else if let Some(failure) = failure {
+        sum.status = failure;
+    } else if running {
+        sum.status = "NotReady".into();
     }
 }
 

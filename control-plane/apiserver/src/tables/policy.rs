@@ -1,6 +1,9 @@
 //! Tables for policy resources: roles and bindings, disruption budgets, priority classes, admission and flow
 //! control.
 
+use std::sync::Arc;
+
+use registry::Encoded;
 use serde_json::Value;
 
 use super::{
@@ -11,7 +14,7 @@ use super::{
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 const ADMISSION: &str = "admissionregistration.k8s.io";
-const FLOW: &str = "flowcontrol.apiserver.k8s.io";
+pub(super) const FLOW: &str = "flowcontrol.apiserver.k8s.io";
 
 pub(super) const TABLES: Tables = &[
     (RBAC, "roles", &[NAME, CREATED_AT]),
@@ -25,7 +28,9 @@ pub(super) const TABLES: Tables = &[
     ("certificates.k8s.io", "podcertificaterequests", POD_CERTIFICATE_REQUESTS),
     (ADMISSION, "mutatingwebhookconfigurations", WEBHOOKS),
     (ADMISSION, "validatingwebhookconfigurations", WEBHOOKS),
-    (ADMISSION, "validatingadmissionpolicies", POLICIES),
+    (ADMISSION, "mutatingadmissionpolicies", &[NAME, MUTATIONS, PARAM_KIND, AGE]),
+    (ADMISSION, "mutatingadmissionpolicybindings", POLICY_BINDINGS),
+    (ADMISSION, "validatingadmissionpolicies", &[NAME, VALIDATIONS, PARAM_KIND, AGE]),
     (ADMISSION, "validatingadmissionpolicybindings", POLICY_BINDINGS),
     (FLOW, "flowschemas", FLOW_SCHEMAS),
     (FLOW, "prioritylevelconfigurations", PRIORITY_LEVELS),
@@ -47,7 +52,7 @@ const POD_CERTIFICATE_REQUESTS: &[Column] = &[
             ["Issued", "Denied", "Failed"].into_iter().find(|kind| cell::condition(row.object, kind));
         outcome.unwrap_or("Pending").into()
     }),
-    wide("UnverifiedUserAnnotations", "Annotations that the pod's author passes to the signer.", |row| {
+    column("UnverifiedUserAnnotations", "Annotations that the pod's author passes to the signer.", |row| {
         cell::labels(row.object.pointer("/spec/unverifiedUserAnnotations")).into()
     }),
 ];
@@ -128,14 +133,9 @@ const SIGNING_REQUESTS: &[Column] = &[
     }),
     column("Condition", "The status of the request.", |row| {
         let has = |kind: &str| items(row.object, "/status/conditions").any(|c| text(c, "/type") == kind);
-        let mut all = Vec::new();
-        for kind in ["Approved", "Denied", "Failed"] {
-            if has(kind) {
-                all.push(kind);
-            }
-        }
-        if all.is_empty() {
-            all.push("Pending");
+        let mut all = vec![["Denied", "Approved"].into_iter().find(|kind| has(kind)).unwrap_or("Pending")];
+        if has("Failed") {
+            all.push("Failed");
         }
         if !text(row.object, "/status/certificate").is_empty() {
             all.push("Issued");
@@ -151,16 +151,13 @@ fn count(row: Row<'_>, pointer: &str) -> Value {
 const WEBHOOKS: &[Column] =
     &[NAME, numeric("Webhooks", "Number of webhooks.", |row| count(row, "/webhooks")), AGE];
 
-const POLICIES: &[Column] = &[
-    NAME,
-    numeric("Validations", "Number of rules.", |row| count(row, "/spec/validations")),
-    column("ParamKind", "The kind of the policy's parameters.", |row| {
-        let (version, kind) =
-            (text(row.object, "/spec/paramKind/apiVersion"), text(row.object, "/spec/paramKind/kind"));
-        if kind.is_empty() { "<unset>".into() } else { format!("{version}/{kind}").into() }
-    }),
-    AGE,
-];
+const VALIDATIONS: Column = numeric("Validations", "Number of rules.", |row| count(row, "/spec/validations"));
+const MUTATIONS: Column = numeric("Mutations", "Number of mutations.", |row| count(row, "/spec/mutations"));
+const PARAM_KIND: Column = column("ParamKind", "The kind of the policy's parameters.", |row| {
+    let (version, kind) =
+        (text(row.object, "/spec/paramKind/apiVersion"), text(row.object, "/spec/paramKind/kind"));
+    if kind.is_empty() { cell::UNSET.into() } else { format!("{version}/{kind}").into() }
+});
 
 const POLICY_BINDINGS: &[Column] = &[
     NAME,
@@ -169,20 +166,46 @@ const POLICY_BINDINGS: &[Column] = &[
         let (namespace, name) =
             (text(row.object, "/spec/paramRef/namespace"), text(row.object, "/spec/paramRef/name"));
         match (namespace, name) {
-            ("", "") => "<unset>".into(),
-            ("", name) => name.into(),
+            (_, "") => {
+                row.object.pointer("/spec/paramRef/selector").map_or(cell::UNSET.into(), selector_fields)
+            }
+            ("", name) => format!("*/{name}").into(),
             (namespace, name) => format!("{namespace}/{name}").into(),
         }
     }),
     AGE,
 ];
 
+/// Formats a label selector field by field, which is how upstream shows the parameters of a binding.
+fn selector_fields(selector: &Value) -> Value {
+    let label = |(key, value): (&String, &Value)| format!("{key}: {},", text(value, ""));
+    let expression = |term: &Value| {
+        let values: Vec<&str> = items(term, "/values").filter_map(Value::as_str).collect();
+        let (key, operator, values) = (text(term, "/key"), text(term, "/operator"), values.join(" "));
+        format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{values}],}},")
+    };
+    let labels: String = cell::entries(selector, "/matchLabels").map(label).collect();
+    let expressions: String = items(selector, "/matchExpressions").map(expression).collect();
+    format!(
+        "&LabelSelector{{MatchLabels:map[string]string{{{labels}}},MatchExpressions:[]LabelSelectorRequirement{{{expressions}}},}}"
+    )
+    .into()
+}
+
+/// Sorts FlowSchemas by matching precedence. The sort is stable, so ties remain sorted by name.
+pub(super) fn sort_by_precedence(schemas: &mut [Arc<Encoded>]) {
+    schemas.sort_by_cached_key(|schema| {
+        let schema: Value = api::json::trusted::from_slice(&schema.json.bytes()).unwrap_or_default();
+        number(&schema, "/spec/matchingPrecedence")
+    });
+}
+
 const FLOW_SCHEMAS: &[Column] = &[
     NAME,
     column("PriorityLevel", "The priority level of matching requests.", |row| {
         text(row.object, "/spec/priorityLevelConfiguration/name").into()
     }),
-    numeric("MatchingPrecedence", "Order of matching.", |row| {
+    column("MatchingPrecedence", "Order of matching.", |row| {
         number(row.object, "/spec/matchingPrecedence").into()
     }),
     column("DistinguisherMethod", "How flows are distinguished.", |row| {
@@ -213,5 +236,5 @@ const PRIORITY_LEVELS: &[Column] = &[
 
 fn limited(row: Row<'_>, pointer: &str) -> Value {
     let found = row.object.pointer("/spec/limited").and_then(|limited| limited.pointer(pointer));
-    cell::or_none(&cell::plain(found)).into()
+    found.cloned().unwrap_or_else(|| cell::NONE.into())
 }

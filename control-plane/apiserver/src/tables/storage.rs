@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{
-    AGE, Column, NAME, Row, Tables, boolean,
+    AGE, CREATED_AT, Column, NAME, Row, Tables, boolean,
     cell::{self, flag, items, text},
     number as numeric, text as column, wide,
 };
@@ -14,23 +14,17 @@ pub(super) const TABLES: Tables = &[
     ("storage.k8s.io", "storageclasses", CLASSES),
     ("storage.k8s.io", "csinodes", CSI_NODES),
     ("storage.k8s.io", "csidrivers", CSI_DRIVERS),
+    ("storage.k8s.io", "csistoragecapacities", &[NAME, CREATED_AT]),
     ("storage.k8s.io", "volumeattachments", ATTACHMENTS),
     ("storage.k8s.io", "volumeattributesclasses", &[NAME, DRIVER_NAME, AGE]),
 ];
 
 const DRIVER_NAME: Column = column("DriverName", "The driver.", |row| text(row.object, "/driverName").into());
 const MODE: Column =
-    wide("VolumeMode", "Filesystem or Block.", |row| match text(row.object, "/spec/volumeMode") {
-        "" => "<unset>".into(),
-        mode => mode.into(),
-    });
-const ATTRIBUTES_CLASS: Column =
-    column("VolumeAttributesClass", "The class of attributes.", |row| {
-        match text(row.object, "/spec/volumeAttributesClassName") {
-            "" => "<unset>".into(),
-            class => class.into(),
-        }
-    });
+    wide("VolumeMode", "Filesystem or Block.", |row| cell::or_unset(row.object, "/spec/volumeMode"));
+const ATTRIBUTES_CLASS: Column = column("VolumeAttributesClass", "The class of attributes.", |row| {
+    cell::or_unset(row.object, "/spec/volumeAttributesClassName")
+});
 
 fn class(object: &Value) -> String {
     match object.pointer("/metadata/annotations/volume.beta.kubernetes.io~1storage-class") {
@@ -55,7 +49,8 @@ const VOLUMES: &[Column] = &[
     column("Status", "The phase of the volume.", |row| phase(row.object)),
     column("Claim", "The claim it is bound to.", |row| {
         let of = |field: &str| text(row.object, &format!("/spec/claimRef/{field}")).to_owned();
-        if of("name").is_empty() { "".into() } else { format!("{}/{}", of("namespace"), of("name")).into() }
+        let is_claimed = cell::has(row.object, "/spec/claimRef");
+        if is_claimed { format!("{}/{}", of("namespace"), of("name")).into() } else { "".into() }
     }),
     column("StorageClass", "The StorageClass of the volume.", |row| class(row.object).into()),
     ATTRIBUTES_CLASS,
@@ -73,7 +68,7 @@ const CLAIMS: &[Column] = &[
     column("Status", "The phase of the claim.", |row| phase(row.object)),
     column("Volume", "The volume it is bound to.", |row| text(row.object, "/spec/volumeName").into()),
     column("Capacity", "Size of the volume.", |row| {
-        when_bound(row, |o| cell::plain(o.pointer("/status/capacity/storage")))
+        when_bound(row, |o| o["status"]["capacity"]["storage"].as_str().unwrap_or("0").to_owned())
     }),
     column("Access Modes", "The access modes of the volume.", |row| {
         when_bound(row, |o| cell::access_modes(o.pointer("/status/accessModes")))
@@ -84,17 +79,11 @@ const CLAIMS: &[Column] = &[
     MODE,
 ];
 
+const DEFAULT_CLASS: [&str; 2] =
+    ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
+
 const CLASSES: &[Column] = &[
-    Column {
-        cell: |row| {
-            let name = text(row.object, "/metadata/name");
-            let annotation = |key: &str| text(row.object, &format!("/metadata/annotations/{key}")) == "true";
-            let default = annotation("storageclass.kubernetes.io~1is-default-class")
-                || annotation("storageclass.beta.kubernetes.io~1is-default-class");
-            if default { format!("{name} (default)").into() } else { name.into() }
-        },
-        ..NAME
-    },
+    Column { cell: |row| cell::class_name(row, &DEFAULT_CLASS), ..NAME },
     column("Provisioner", "The volume provisioner.", |row| text(row.object, "/provisioner").into()),
     column("ReclaimPolicy", "What happens to released volumes.", |row| {
         match text(row.object, "/reclaimPolicy") {
@@ -108,7 +97,7 @@ const CLASSES: &[Column] = &[
             mode => mode.into(),
         }
     }),
-    boolean("AllowVolumeExpansion", "Whether volumes can grow.", |row| {
+    column("AllowVolumeExpansion", "Whether volumes can grow.", |row| {
         flag(row.object, "/allowVolumeExpansion").into()
     }),
     AGE,
@@ -135,8 +124,8 @@ const CSI_DRIVERS: &[Column] = &[
     }),
     column("TokenRequests", "The audiences of the tokens passed to the driver.", |row| {
         let all = items(row.object, "/spec/tokenRequests").map(|t| text(t, "/audience"));
-        let all = all.collect::<Vec<_>>().join(",");
-        if all.is_empty() { "<unset>".into() } else { all.into() }
+        let all: Vec<&str> = all.collect();
+        if all.is_empty() { cell::UNSET.into() } else { all.join(",").into() }
     }),
     boolean("RequiresRepublish", "Whether volumes are republished periodically.", |row| {
         flag(row.object, "/spec/requiresRepublish").into()
@@ -151,7 +140,10 @@ const CSI_DRIVERS: &[Column] = &[
 
 const ATTACHMENTS: &[Column] = &[
     NAME,
-    column("Attacher", "The driver.", |row| text(row.object, "/spec/attacher").into()),
+    Column {
+        format: "name",
+        ..column("Attacher", "The driver.", |row| text(row.object, "/spec/attacher").into())
+    },
     column("PV", "The volume.", |row| text(row.object, "/spec/source/persistentVolumeName").into()),
     column("Node", "The node.", |row| text(row.object, "/spec/nodeName").into()),
     boolean("Attached", "Whether it is attached.", |row| flag(row.object, "/status/attached").into()),

@@ -95,6 +95,12 @@ fn pods_are_summed_up_in_one_word() {
             init(),
             ["0/1", "Init:CrashLoopBackOff", "2"],
         ),
+        (
+            json!({"phase": "Failed", "containerStatuses": [{"state": {"terminated": {"reason": "Completed"}}},
+                {"state": {"terminated": {"reason": "OOMKilled", "exitCode": 137}}}]}),
+            one(),
+            ["0/1", "OOMKilled", "0"],
+        ),
         (json!({"phase": "Failed", "reason": "Evicted"}), one(), ["0/1", "Evicted", "0"]),
         (
             json!({"phase": "Pending", "conditions": [{"type": "PodScheduled", "reason": "SchedulingGated"}]}),
@@ -104,6 +110,22 @@ fn pods_are_summed_up_in_one_word() {
     ];
     for (status, spec, expect) in table {
         assert_eq!(pod(status.clone(), spec), expect, "{status}");
+    }
+}
+
+#[test]
+fn only_the_row_of_a_finished_pod_has_a_condition() {
+    for (plural, phase, reason) in [
+        ("pods", "Succeeded", Some("Succeeded")),
+        ("pods", "Failed", Some("Failed")),
+        ("pods", "Running", None),
+        ("persistentvolumes", "Failed", None),
+    ] {
+        let printer = Printer::builtin(builtin("", plural).unwrap(), "", plural);
+        let object = json!({"metadata": meta("a"), "status": {"phase": phase}});
+        assert_same_row(&printer, &object);
+        let row = printer.row(&object, IncludeObject::None, "v1", Timestamp::UNIX_EPOCH);
+        assert_eq!(row["conditions"][0]["reason"].as_str(), reason, "{plural} {phase}");
     }
 }
 
@@ -234,6 +256,51 @@ fn common_kinds_show_what_users_expect() {
     for (group, plural, object, expect) in table {
         assert_eq!(cells(group, plural, object), expect, "{plural}");
     }
+}
+
+/// Returns a column of a resource, which is written as in `ingresses.networking.k8s.io`.
+fn find_column(resource: &str, name: &str) -> Option<&'static Column> {
+    let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+    builtin(group, plural)?.iter().find(|column| column.name == name)
+}
+
+#[test]
+fn cells_match_upstream_in_uncommon_cases() {
+    let cases: Vec<(String, String, Value, Value)> =
+        serde_saphyr::from_str(include_str!("cells.yaml")).unwrap();
+    let now = "2026-01-02T00:00:00Z".parse().unwrap();
+    for (resource, name, object, expected) in cases {
+        let column = find_column(&resource, &name).unwrap();
+        assert_eq!((column.cell)(Row { object: &object, now }), expected, "{resource} {name}");
+    }
+}
+
+#[test]
+fn columns_are_declared_as_upstream() {
+    for (resource, name, expected) in [
+        ("serviceaccounts", "Secrets", None),
+        ("secrets", "Data", Some(("string", "", 0))),
+        ("events", "Name", Some(("string", "name", 1))),
+        ("deployments.apps", "Available", Some(("string", "", 0))),
+        ("cronjobs.batch", "Suspend", Some(("boolean", "", 0))),
+        ("csistoragecapacities.storage.k8s.io", "Created At", Some(("date", "", 0))),
+        ("podcertificaterequests.certificates.k8s.io", "UnverifiedUserAnnotations", Some(("string", "", 0))),
+    ] {
+        let declared =
+            find_column(resource, name).map(|column| (column.kind, column.format, column.priority));
+        assert_eq!(declared, expected, "{resource} {name}");
+    }
+}
+
+#[test]
+fn flow_schemas_are_shown_in_the_order_of_matching() {
+    let schema = |(name, precedence): (&str, i64)| {
+        let json = json!({"spec": {"matchingPrecedence": precedence}}).to_string();
+        Arc::new(Encoded { name: name.into(), ..Encoded::unstored(json) })
+    };
+    let mut schemas = [("a", 1000), ("b", 2), ("c", 1000)].map(schema);
+    policy::sort_by_precedence(&mut schemas);
+    assert_eq!(schemas.map(|schema| schema.name.clone()), ["b", "a", "c"]);
 }
 
 #[test]

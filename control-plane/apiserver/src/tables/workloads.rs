@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::{
     AGE, Column, NAME, Row, Tables,
     age::human_duration,
+    boolean,
     cell::{self, has, number, text},
     number as numeric, text as column, wide,
 };
@@ -50,12 +51,12 @@ const READY: Column =
 const DEPLOYMENTS: &[Column] = &[
     NAME,
     column("Ready", "Number of the pod with ready state", ready_of_desired),
-    numeric(
+    column(
         "Up-to-date",
         "Total number of non-terminated pods targeted by this deployment that have the desired template spec.",
         |row| count("/status/updatedReplicas", row),
     ),
-    numeric(
+    column(
         "Available",
         "Total number of available pods (ready for at least minReadySeconds) targeted by this deployment.",
         |row| count("/status/availableReplicas", row),
@@ -124,7 +125,7 @@ const CONTROLLER_REVISIONS: &[Column] = &[
         let qualified = if group.is_empty() { kind } else { format!("{kind}.{group}") };
         format!("{qualified}/{}", text(owner, "/name")).into()
     }),
-    numeric("Revision", "Revision of the state represented by data.", |row| count("/revision", row)),
+    column("Revision", "Revision of the state represented by data.", |row| count("/revision", row)),
     AGE,
 ];
 
@@ -183,7 +184,7 @@ const CRON_JOBS: &[Column] = &[
     column("Timezone", "The time zone of the schedule.", |row| {
         cell::or_none(text(row.object, "/spec/timeZone")).into()
     }),
-    column("Suspend", "Whether further executions are suspended.", |row| {
+    boolean("Suspend", "Whether further executions are suspended.", |row| {
         let suspended = row.object.pointer("/spec/suspend").and_then(Value::as_bool).unwrap_or(false);
         if suspended { "True".into() } else { "False".into() }
     }),
@@ -234,52 +235,57 @@ const AUTOSCALERS: &[Column] = &[
     column("Targets", "Current and target metric values.", autoscaler_targets),
     column("MinPods", "The lower limit of replicas.", |row| match has(row.object, "/spec/minReplicas") {
         true => number(row.object, "/spec/minReplicas").to_string().into(),
-        false => "<unset>".into(),
+        false => cell::UNSET.into(),
     }),
-    numeric("MaxPods", "The upper limit of replicas.", |row| count("/spec/maxReplicas", row)),
-    numeric("Replicas", "The current number of replicas.", |row| count("/status/currentReplicas", row)),
+    column("MaxPods", "The upper limit of replicas.", |row| count("/spec/maxReplicas", row)),
+    column("Replicas", "The current number of replicas.", |row| count("/status/currentReplicas", row)),
     AGE,
 ];
 
 fn autoscaler_targets(row: Row<'_>) -> Value {
-    let current: Vec<&Value> = cell::items(row.object, "/status/currentMetrics").collect();
-    let mut presented: Vec<String> = Vec::new();
-    for (i, metric) in cell::items(row.object, "/spec/metrics").enumerate() {
-        let source = match text(metric, "/type") {
-            "ContainerResource" => "containerResource",
-            "Pods" => "pods",
-            "Object" => "object",
-            "External" => "external",
-            _ => "resource",
-        };
-        let name = match source {
-            "resource" | "containerResource" => format!("{}: ", text(metric, &format!("/{source}/name"))),
-            _ => String::new(),
-        };
-        let value = |of: Option<&&Value>, part: &str| -> String {
-            let Some(of) = of else { return cell::UNKNOWN.into() };
-            let at = |field: &str| of.pointer(&format!("/{source}/{part}/{field}")).filter(|v| !v.is_null());
-            match (at("averageUtilization"), at("averageValue").or_else(|| at("value"))) {
-                (Some(percent), _) => format!("{percent}%"),
-                (None, Some(value)) => cell::plain(Some(value)),
-                (None, None) => cell::UNKNOWN.into(),
-            }
-        };
-        let is_average =
-            matches!(source, "object" | "external") && !metric[source]["target"]["averageValue"].is_null();
-        let suffix = if is_average { " (avg)" } else { "" };
-        presented.push(format!(
-            "{name}{}/{}{suffix}",
-            value(current.get(i), "current"),
-            value(Some(&metric), "target")
-        ));
+    const SHOWN_MAX: usize = 2;
+    let autoscaler = registry::autoscaler_in_v2(row.object);
+    let mut statuses = cell::items(&autoscaler, "/status/currentMetrics");
+    let shown: Vec<String> = cell::items(&autoscaler, "/spec/metrics")
+        .map(|metric| metric_progress(metric, statuses.next().unwrap_or(&Value::Null)))
+        .collect();
+    cell::or_none(&cell::join_first(&shown, SHOWN_MAX, ", ")).into()
+}
+
+/// Formats a metric's current value and its target, both in the unit of the target.
+fn metric_progress(metric: &Value, status: &Value) -> String {
+    let source = match text(metric, "/type") {
+        "ContainerResource" => "containerResource",
+        "Pods" => "pods",
+        "Object" => "object",
+        "External" => "external",
+        _ => "resource",
+    };
+    let (target, current) = (&metric[source]["target"], &status[source]["current"]);
+    let is_resource = matches!(source, "resource" | "containerResource");
+    let is_average = has(target, "/averageValue");
+    let (field, unit, untargeted) = match (is_average, is_resource) {
+        (true, _) => ("averageValue", "", ""),
+        (false, true) => ("averageUtilization", "%", "<auto>"),
+        (false, false) => ("value", "", "<nil>"),
+    };
+    let show = |of: &Value, absent: &str| match &of[field] {
+        Value::Null => absent.to_owned(),
+        amount => format!("{}{unit}", cell::plain(Some(amount))),
+    };
+    let progress = format!("{}/{}", show(current, cell::UNKNOWN), show(target, untargeted));
+    if is_resource {
+        format!("{}: {progress}", text(&metric[source], "/name"))
+    } else if is_average && source != "pods" {
+        format!("{progress} (avg)")
+    } else {
+        progress
     }
-    if presented.is_empty() { cell::NONE.into() } else { presented.join(", ").into() }
 }
 
 /// Table columns for the `scale` subresource.
 pub(super) const SCALE: &[Column] = &[
-    NAME,
+    Column { format: "", ..NAME },
     DESIRED,
     numeric("Available", "The most recently observed number of replicas.", |row| {
         count("/status/replicas", row)

@@ -3,6 +3,8 @@
 //! Version 1 has fields only for CPU utilization. It carries the rest as JSON in annotations, in the formats of
 //! k8s.io/kubernetes `pkg/apis/autoscaling/v1`: flat metrics, and a behavior with capitalized keys.
 
+use std::borrow::Cow;
+
 use api::{GroupVersionKind, schema};
 use serde_json::{Value, json};
 
@@ -21,6 +23,20 @@ const ANNOTATIONS: [(&str, [&str; 2]); 4] = [
     ("current-metrics", ["status", "currentMetrics"]),
     ("conditions", ["status", "conditions"]),
 ];
+
+/// Returns an autoscaler of either version as version 2, for display.
+pub fn autoscaler_in_v2(object: &Value) -> Cow<'_, Value> {
+    if object["apiVersion"] != "autoscaling/v1" {
+        return Cow::Borrowed(object);
+    }
+    let mut object = object.clone();
+    to_v2(&mut object, &GroupVersionKind::new("autoscaling", "v2", "HorizontalPodAutoscaler"));
+    // The conversion puts the CPU target last. Move its current value too, so that the lists correspond.
+    if let Some(Value::Array(current)) = object.pointer_mut("/status/currentMetrics") {
+        current.sort_by_key(|metric| cpu_utilization(metric, "current").is_some());
+    }
+    Cow::Owned(object)
+}
 
 /// Converts an autoscaler from version 2 to version 1.
 pub(super) fn to_v1(object: &mut Value) {

@@ -1,7 +1,7 @@
 //! The catalog of served resources. It describes each kind in a table used by routing, discovery, RBAC, the
 //! request handlers and the watch cache. To add a kind, add a row (see [`rows`]).
 
-mod autoscaler;
+pub(crate) mod autoscaler;
 pub(crate) mod conversion;
 pub(crate) mod conversion_review;
 pub(crate) mod converter;

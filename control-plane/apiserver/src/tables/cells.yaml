@@ -1,0 +1,128 @@
+# Each case is a resource, a column, an object and the expected cell. The time is 2026-01-02T00:00:00Z.
+- - nodes
+  - Kernel-Version
+  - status: {nodeInfo: {kernelVersion: "6.8", architecture: arm64}}
+  - 6.8 (arm64)
+- - nodes
+  - Status
+  - status: {conditions: [{type: Ready, status: "False"}, {type: Ready, status: "True"}]}
+  - Ready
+- - services
+  - External-IP
+  - spec: {type: LoadBalancer, externalIPs: [a]}
+    status: {loadBalancer: {ingress: [{hostname: c}, {ip: b}, {ip: b}]}}
+  - b,c,a
+- - endpoints
+  - Endpoints
+  - subsets: [{notReadyAddresses: [{ip: a}]}]
+  - ""
+- - endpointslices.discovery.k8s.io
+  - Ports
+  - ports: [{name: ""}]
+  - <unset>
+- - ingresses.networking.k8s.io
+  - Address
+  - status: {loadBalancer: {ingress: [{ip: b}, {}, {ip: a}]}}
+  - a,b
+- - ingresses.networking.k8s.io
+  - Class
+  - metadata: {annotations: {kubernetes.io/ingress.class: a}}
+  - <none>
+- - ingresses.networking.k8s.io
+  - Hosts
+  - spec: {rules: [{host: a}, {}, {host: b}, {host: c}, {}]}
+  - a,b,c + 2 more...
+- - ingressclasses.networking.k8s.io
+  - Name
+  - metadata: {name: a, annotations: {ingressclass.kubernetes.io/is-default-class: "true"}}
+  - a (default)
+- - ipaddresses.networking.k8s.io
+  - ParentRef
+  - spec: {parentRef: {resource: Gateways, name: A}}
+  - gateways/A
+- - networkpolicies.networking.k8s.io
+  - Pod-Selector
+  - spec: {podSelector: {matchLabels: {a: b}, matchExpressions: [{key: z, operator: DoesNotExist}]}}
+  - "a=b,!z"
+- - events
+  - Object
+  - involvedObject: {kind: Node}
+  - node
+- - events
+  - Source
+  - {reportingComponent: a, reportingInstance: b}
+  - a, b
+- - events
+  - Last Seen
+  - firstTimestamp: "2026-01-01T23:59:40Z"
+  - 20s
+- - events
+  - Count
+  - count: 2
+  - 2
+- - componentstatuses
+  - Status
+  - conditions: [{type: Healthy, status: Unknown}]
+  - Unhealthy
+- - resourceslices.resource.k8s.io
+  - Node
+  - {}
+  - ""
+- - storageversionmigrations.storagemigration.k8s.io
+  - Status
+  - {}
+  - Unknown
+- - persistentvolumeclaims
+  - Capacity
+  - spec: {volumeName: a}
+  - "0"
+- - persistentvolumeclaims
+  - VolumeAttributesClass
+  - spec: {volumeAttributesClassName: ""}
+  - ""
+- - persistentvolumes
+  - Claim
+  - spec: {claimRef: {namespace: a}}
+  - a/
+- - csidrivers.storage.k8s.io
+  - TokenRequests
+  - spec: {tokenRequests: [{audience: ""}]}
+  - ""
+- - certificatesigningrequests.certificates.k8s.io
+  - Condition
+  - status: {conditions: [{type: Failed}]}
+  - Pending,Failed
+- - mutatingadmissionpolicies.admissionregistration.k8s.io
+  - Mutations
+  - spec: {mutations: [{}]}
+  - 1
+- - mutatingadmissionpolicybindings.admissionregistration.k8s.io
+  - ParamRef
+  - spec: {paramRef: {name: a}}
+  - "*/a"
+- - validatingadmissionpolicybindings.admissionregistration.k8s.io
+  - ParamRef
+  - spec: {paramRef: {selector: {matchLabels: {a: b}}}}
+  - "&LabelSelector{MatchLabels:map[string]string{a: b,},MatchExpressions:[]LabelSelectorRequirement{},}"
+- - prioritylevelconfigurations.flowcontrol.apiserver.k8s.io
+  - NominalConcurrencyShares
+  - spec: {limited: {nominalConcurrencyShares: 5}}
+  - 5
+- - horizontalpodautoscalers.autoscaling
+  - Targets
+  - apiVersion: autoscaling/v1
+    spec: {targetCPUUtilizationPercentage: 50}
+    status: {currentCPUUtilizationPercentage: 7}
+  - "cpu: 7%/50%"
+- - horizontalpodautoscalers.autoscaling
+  - Targets
+  - spec:
+      metrics:
+        - {type: Resource, resource: {name: cpu, target: {averageUtilization: 50}}}
+        - {type: Object, object: {target: {value: "4"}}}
+        - {type: Pods}
+    status:
+      currentMetrics:
+        - resource: {current: {averageValue: "1"}}
+        - object: {current: {value: "2", averageValue: "1"}}
+  - "cpu: <unknown>/50%, 2/4 + 1 more..."
