@@ -73,6 +73,15 @@ pub(crate) fn take(root: &mut Value, path: &[&str]) -> Option<Value> {
     at.remove(*last)
 }
 
+/// Removes and returns an annotation. Also removes the map of annotations if it becomes empty.
+pub(crate) fn take_annotation(object: &mut Value, key: &str) -> Option<Value> {
+    let text = take(object, &["metadata", "annotations", key])?;
+    if object["metadata"]["annotations"].as_object().is_some_and(Map::is_empty) {
+        take(object, &["metadata", "annotations"]);
+    }
+    Some(text)
+}
+
 /// Copies the value at `path` from `from` to `to`, or removes it if `from` has none.
 pub(crate) fn copy(from: &Value, to: &mut Value, path: &[&str]) {
     match find(from, path) {

@@ -133,6 +133,7 @@ pub(super) const KEY_TABLE: &[KeyRow] = &[
         "kubernetes.io/service-account.*", "kubernetes.io/service-name", "multicluster.kubernetes.io/*",
         "name", "node-role.kubernetes.io/*", "node.alpha.kubernetes.io/ttl", "node.kubernetes.io/*",
         "pod-group.scheduling.sigs.k8s.io/*", "pod-security.kubernetes.io/*", "pod-template-generation",
+        "pdb.kubernetes.io/*", "pod.alpha.kubernetes.io/init-*", "pod.beta.kubernetes.io/init-*",
         "pod-template-hash", "pv.beta.kubernetes.io/gid",
         "pv.kubernetes.io/*", "rbac.authorization.kubernetes.io/autoupdate",
         "resource.kubernetes.io/*", "scheduler.alpha.kubernetes.io/*", "scheduling.x-k8s.io/pod-group",

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::Schema;
 use crate::{
     strategy::rules::{entries, items, quantity, same},
-    tree::{copy, set, set_default, take},
+    tree::{copy, set, set_default, take, take_annotation},
 };
 
 const PREFIX: &str = "autoscaling.alpha.kubernetes.io/";
@@ -40,8 +40,8 @@ pub fn autoscaler_in_v2(object: &Value) -> Cow<'_, Value> {
 
 /// Converts an autoscaler from version 2 to version 1.
 pub(super) fn to_v1(object: &mut Value) {
+    drop_annotations(object);
     for (name, path) in ANNOTATIONS {
-        take_annotation(object, name);
         let Some(value) = take(object, &path) else { continue };
         let all = || items(Some(&value));
         let carried: Value = match name {
@@ -86,7 +86,7 @@ pub(super) fn to_v2(object: &mut Value, stored: &GroupVersionKind) {
         set(object, &["status", "currentMetrics"], json!([current]));
     }
     for (name, path) in ANNOTATIONS {
-        let text = take_annotation(object, name);
+        let text = take_annotation(object, &format!("{PREFIX}{name}"));
         let parsed = text.and_then(|text| schema::parse_json(text.as_str()?.as_bytes()).ok());
         let Some(carried) = parsed.map(|parsed| parsed.value) else { continue };
         let metrics =
@@ -94,6 +94,7 @@ pub(super) fn to_v2(object: &mut Value, stored: &GroupVersionKind) {
         let value: Value = match name {
             "metrics" if carried.is_array() => metrics("target").chain(target.clone()).collect(),
             "current-metrics" if carried.is_array() => metrics("current").collect(),
+            "behavior" if entries(Some(&carried)).all(|(_, rules)| rules.is_null()) => continue,
             "behavior" => with_initials(&carried, char::to_ascii_lowercase),
             _ => carried.clone(),
         };
@@ -101,12 +102,12 @@ pub(super) fn to_v2(object: &mut Value, stored: &GroupVersionKind) {
     }
 }
 
-fn take_annotation(object: &mut Value, name: &str) -> Option<Value> {
-    let text = take(object, &["metadata", "annotations", &format!("{PREFIX}{name}")])?;
-    if same(object["metadata"].get("annotations"), None) {
-        take(object, &["metadata", "annotations"]);
+/// Removes the annotations that are reserved for version 1, which version 2 never shows.
+pub(super) fn drop_annotations(object: &mut Value) {
+    let unused = ["scale-down-tolerance", "scale-up-tolerance"];
+    for name in ANNOTATIONS.map(|(name, _)| name).into_iter().chain(unused) {
+        take_annotation(object, &format!("{PREFIX}{name}"));
     }
-    Some(text)
 }
 
 /// Sets a field from an annotation, which the request's schema check saw only as a string. As upstream, an
@@ -206,6 +207,14 @@ fn nest(source: &str, side: &str, flat: &Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_behavior_annotation_is_ignored() {
+        let key = format!("{PREFIX}behavior");
+        let v1 =
+            json!({"apiVersion": "autoscaling/v1", "metadata": {"annotations": {key: "{}"}}, "spec": {}});
+        assert_eq!(autoscaler_in_v2(&v1)["spec"], json!({}));
+    }
 
     #[test]
     fn version_1_carries_the_other_fields_in_annotations() {

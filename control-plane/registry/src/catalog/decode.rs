@@ -23,7 +23,8 @@ pub(crate) fn check(
 ) -> Result<Vec<String>, Status> {
     require_custom_kind(kind, schema, body)?;
     identify(kind, body)?;
-    check_types(schema, body, validation, &[]).map_err(|why| schema::cannot_be_handled(kind, &why.message))
+    check_types(kind, schema, body, validation, &[])
+        .map_err(|why| schema::cannot_be_handled(kind, &why.message))
 }
 
 impl Resource {
@@ -45,10 +46,11 @@ pub(crate) fn check_patched(
 ) -> Result<Vec<String>, Status> {
     require_custom_kind(kind, schema, patched)?;
     identify(kind, patched)?;
-    check_types(schema, patched, options.field_validation, &options.patch_errors).map_err(refuse)
+    check_types(kind, schema, patched, options.field_validation, &options.patch_errors).map_err(refuse)
 }
 
 fn check_types(
+    kind: &GroupVersionKind,
     schema: Option<&Schema>,
     body: &mut Value,
     validation: FieldValidation,
@@ -56,6 +58,7 @@ fn check_types(
 ) -> Result<Vec<String>, TypeError> {
     let Some(schema) = schema else { return Ok(Vec::new()) };
     let unknown = schema::check(schema.table(), schema.ty, body, true)?;
+    conversion::check_carried_field(kind, body)?;
     let outcome = match validation {
         FieldValidation::Strict => schema::strict_error(&unknown, earlier)
             .map_or_else(|| Ok(Vec::new()), |message| Err(TypeError { restoring: message.clone(), message })),

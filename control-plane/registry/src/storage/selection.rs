@@ -7,7 +7,7 @@ use api::{
 
 use crate::{
     Resource,
-    catalog::conversion::stored_field,
+    catalog::conversion::{hides_field, stored_field},
     contract::{Encoded, EventKind},
 };
 
@@ -31,6 +31,9 @@ impl Selection {
         let aspect = Aspect::of(labels).filter(|_| namespace.is_empty() && fields.is_empty());
         let labels = LabelSelector::parse(labels).map_err(|why| Status::bad_request(why.to_string()))?;
         let fields = FieldSelector::parse(fields).map_err(|why| Status::bad_request(why.to_string()))?;
+        if let Some(term) = fields.terms().iter().find(|term| hides_field(row, &term.field)) {
+            return Err(Status::bad_request(format!("field label not supported: {}", term.field)));
+        }
         let fields = fields.renamed(|field| stored_field(row, field));
         for term in fields.terms() {
             let known = term.field == "metadata.name"

@@ -9,6 +9,13 @@ use super::rules::{self, items, one_of, quantity, text};
 
 const MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 
+/// Rounds up the requests and limits of a claim or a claim template.
+pub(super) fn round_up_claim(claim: &mut Value) {
+    for amounts in ["/spec/resources/limits", "/spec/resources/requests"] {
+        rules::round_up(claim.pointer_mut(amounts));
+    }
+}
+
 /// Validates a PersistentVolumeClaim spec.
 pub(super) fn validate(path: &str, spec: Option<&Value>, causes: &mut Vec<Cause>) {
     let spec = spec.unwrap_or(&Value::Null);

@@ -65,6 +65,20 @@ impl Strategy for PriorityClass {
 pub(crate) struct DisruptionBudget;
 
 impl Strategy for DisruptionBudget {
+    /// `policy/v1beta1` used a reserved label to express an empty selector. It is valid only on its own.
+    fn defaults(&self, object: &mut Value) {
+        const RESERVED: &str = "pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match";
+        let Some(selector) = object.pointer_mut("/spec/selector") else { return };
+        if *selector != json!({"matchExpressions": [{"key": RESERVED, "operator": "Exists"}]})
+            && let Some(Value::Array(terms)) = selector.get_mut("matchExpressions")
+        {
+            terms.retain(|term| term["key"] != RESERVED);
+            if terms.is_empty() {
+                crate::tree::take(selector, &["matchExpressions"]);
+            }
+        }
+    }
+
     fn name_rule(&self) -> NameRule {
         NameRule::Path
     }

@@ -336,6 +336,33 @@ mod tests {
     }
 
     #[test]
+    fn decoding_rounds_quantities_and_drops_reserved_keys() {
+        let check = |strategy: &dyn Strategy, path: &str, given: Value, expected: Value| {
+            let (mut object, steps) = (json!({}), path.split('/').collect::<Vec<_>>());
+            crate::tree::set(&mut object, &steps, given);
+            strategy.defaults(&mut object);
+            strategy.status_defaults(&mut object);
+            assert_eq!(object.pointer(&format!("/{path}")), Some(&expected), "{path}");
+        };
+        let round = |strategy: &dyn Strategy, path: &str| {
+            check(strategy, path, json!({"a": "1500u"}), json!({"a": "2m"}));
+        };
+        round(&node::Node, "status/capacity");
+        round(&pod::Pod, "status/resources/limits");
+        round(&resource_quota::ResourceQuota, "status/used");
+        round(&storage::PersistentVolume, "spec/capacity");
+        round(&storage::PersistentVolumeClaim, "spec/resources/requests");
+        let init = || json!({"a": "", "pod.beta.kubernetes.io/init-containers": "[]"});
+        check(&pod::Pod, "metadata/annotations", init(), json!({"a": ""}));
+        check(&pod_template::PodTemplate, "template/metadata/annotations", init(), json!({"a": ""}));
+        let [reserved, other] = ["pdb.kubernetes.io/deprecated-v1beta1-empty-selector-match", "a"]
+            .map(|key| json!({"key": key, "operator": "Exists"}));
+        let terms = "spec/selector/matchExpressions";
+        check(&misc::DisruptionBudget, terms, json!([reserved, other]), json!([other]));
+        check(&misc::DisruptionBudget, terms, json!([reserved]), json!([reserved]));
+    }
+
+    #[test]
     fn a_secret_is_measured_by_its_bytes_and_not_by_their_encoding() {
         for (bytes, faults) in [(crate::limits::DATA_BYTES_MAX, 0), (crate::limits::DATA_BYTES_MAX + 1, 1)] {
             let (mut secret, mut causes) = (json!({"stringData": {"a": "a".repeat(bytes)}}), Vec::new());

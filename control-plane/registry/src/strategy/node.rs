@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{
     Context, Selectable, Strategy,
     resource_quota::COUNTS,
-    rules::{entries, items, one_of, quantity, same, text},
+    rules::{entries, items, one_of, quantity, round_up, same, text},
 };
 use crate::tree::{set, take};
 
@@ -62,6 +62,8 @@ impl Strategy for Node {
     }
 
     fn status_defaults(&self, object: &mut Value) {
+        round_up(object.pointer_mut("/status/allocatable"));
+        round_up(object.pointer_mut("/status/capacity"));
         if object.pointer("/status/allocatable").is_none()
             && let Some(capacity) = object.pointer("/status/capacity").cloned()
         {

@@ -38,6 +38,7 @@ impl Strategy for Pod {
     }
 
     fn defaults(&self, object: &mut Value) {
+        pod_spec::drop_init_annotations(object);
         if let Some(spec) = object.get_mut("spec").filter(|s| s.is_object()) {
             pod_spec::defaults(spec);
             pod_spec::pod_only_defaults(spec);
@@ -47,6 +48,9 @@ impl Strategy for Pod {
     /// Keeps `podIP` equal to the first of `podIPs`. On a mismatch `podIP` wins, because older writers update
     /// only that field.
     fn status_defaults(&self, object: &mut Value) {
+        if let Some(status) = object.get_mut("status") {
+            pod_spec::round_up_status(status);
+        }
         let (single, first) = (text(object, "/status/podIP"), text(&object["status"]["podIPs"][0], "/ip"));
         let (field, value) = match single {
             _ if single == first => return,

@@ -7,10 +7,11 @@ use api::{
 use serde_json::{Value, json};
 
 use super::{
+    claim_spec::round_up_claim,
     container, image,
     rules::{round_up, text},
 };
-use crate::tree::{items_mut, object_at, set, set_default};
+use crate::tree::{items_mut, object_at, set, set_default, take_annotation};
 
 /// The pod spec fields that list containers.
 pub(crate) const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
@@ -104,6 +105,9 @@ fn volume_defaults(volume: &mut Value) {
     if volume.get("hostPath").is_some_and(Value::is_object) {
         set_default(volume, &["hostPath", "type"], "");
     }
+    if let Some(claim) = volume.at_mut("/ephemeral/volumeClaimTemplate") {
+        round_up_claim(claim);
+    }
     if let Some(source) = volume.get_mut("image") {
         let policy = image::pull_policy(text(source, "/reference"));
         set_default(source, &["pullPolicy"], policy);
@@ -117,6 +121,31 @@ fn volume_defaults(volume: &mut Value) {
     items_mut(volume, "/downwardAPI/items").for_each(field_default);
 }
 
+/// Rounds up the resources in the status of a pod and of its containers.
+pub(super) fn round_up_status(status: &mut Value) {
+    let round = |status: &mut Value| {
+        for amounts in ["/allocatedResources", "/resources/limits", "/resources/requests"] {
+            round_up(status.at_mut(amounts));
+        }
+    };
+    round(status);
+    for list in ["/initContainerStatuses", "/containerStatuses", "/ephemeralContainerStatuses"] {
+        items_mut(status, list).for_each(round);
+    }
+}
+
+/// Removes the annotations that declared init containers before Kubernetes 1.8, from a pod or a template.
+pub(super) fn drop_init_annotations(pod: &mut Value) {
+    for key in [
+        "pod.alpha.kubernetes.io/init-containers",
+        "pod.alpha.kubernetes.io/init-container-statuses",
+        "pod.beta.kubernetes.io/init-containers",
+        "pod.beta.kubernetes.io/init-container-statuses",
+    ] {
+        take_annotation(pod, key);
+    }
+}
+
 fn field_default(item: &mut Value) {
     if let Some(reference) = item.get_mut("fieldRef") {
         set_default(reference, &["apiVersion"], "v1");
@@ -128,6 +157,7 @@ pub(crate) fn template_defaults(template: &mut Value) {
     // Always include `metadata`, because upstream serializes it even when empty. Clients ignore its empty
     // creation timestamp when comparing templates.
     object_at(template, &["metadata"]);
+    drop_init_annotations(template);
     if let Some(spec) = template.get_mut("spec").filter(|s| s.is_object()) {
         defaults(spec);
     }

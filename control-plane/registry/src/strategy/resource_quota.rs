@@ -59,6 +59,11 @@ impl Strategy for ResourceQuota {
         round_up(object.pointer_mut("/spec/hard"));
     }
 
+    fn status_defaults(&self, object: &mut Value) {
+        round_up(object.pointer_mut("/status/hard"));
+        round_up(object.pointer_mut("/status/used"));
+    }
+
     fn warnings(&self, old: Option<&Value>, new: &Value) -> Vec<String> {
         let hard = &new["spec"]["hard"];
         let above_limit = |resource: &str| {

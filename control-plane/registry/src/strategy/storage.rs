@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{
     Context, Strategy, claim_spec, pod_rules,
-    rules::{IMMUTABLE, entries, immutable, items, one_of, quantities, quantity, same, text},
+    rules::{IMMUTABLE, entries, immutable, items, one_of, quantities, quantity, round_up, same, text},
     warnings,
 };
 use crate::tree::{copy, items_mut, set, set_default, take};
@@ -71,6 +71,7 @@ impl Strategy for PersistentVolume {
     fn defaults(&self, object: &mut Value) {
         set_default(object, &["spec", "persistentVolumeReclaimPolicy"], "Retain");
         set_default(object, &["spec", "volumeMode"], "Filesystem");
+        round_up(object.pointer_mut("/spec/capacity"));
         if object.pointer("/spec/hostPath").is_some_and(Value::is_object) {
             set_default(object, &["spec", "hostPath", "type"], "");
         }
@@ -211,6 +212,12 @@ fn local_epoch(volume: &Value) -> u64 {
 impl Strategy for PersistentVolumeClaim {
     fn defaults(&self, object: &mut Value) {
         set_default(object, &["spec", "volumeMode"], "Filesystem");
+        claim_spec::round_up_claim(object);
+    }
+
+    fn status_defaults(&self, object: &mut Value) {
+        round_up(object.pointer_mut("/status/allocatedResources"));
+        round_up(object.pointer_mut("/status/capacity"));
     }
 
     fn prepare_create(&self, _: Context<'_>, object: &mut Value) {

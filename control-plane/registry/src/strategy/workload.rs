@@ -247,7 +247,7 @@ fn effective_template(object: &Value) -> Value {
 }
 
 /// The annotation that counts changes to a DaemonSet's template. No served API version has a field for it.
-const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
+pub(crate) const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 
 fn template_generation(object: &Value) -> i64 {
     api::meta::annotation(object, TEMPLATE_GENERATION).and_then(|count| count.parse().ok()).unwrap_or(0)
@@ -287,6 +287,7 @@ fn stateful_set_defaults(object: &mut Value) {
         set(claim, &["kind"], "PersistentVolumeClaim");
         set_default(claim, &["spec", "volumeMode"], "Filesystem");
         set_default(claim, &["status", "phase"], "Pending");
+        super::claim_spec::round_up_claim(claim);
     }
 }
 

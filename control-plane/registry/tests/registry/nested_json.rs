@@ -77,7 +77,7 @@ async fn a_stored_object_that_exceeds_the_limits_can_be_read_and_deleted_after_a
     let world = world().await;
     let stored = async || world.kv.range(Range::new(KeyRange::Key(KEY.into()))).await.unwrap().kvs;
     for text in [overflowing(), in_lists(126, "")] {
-        world.create(AUTOSCALERS, autoscaler("behavior", "{}")).await.unwrap();
+        world.create(AUTOSCALERS, autoscaler("behavior", r#"{"scaleUp":{}}"#)).await.unwrap();
         let good = String::from_utf8(stored().await[0].value.to_vec()).unwrap();
         let bad = good.replace(r#""behavior":{"#, &format!(r#""behavior":{{"a":{text},"#));
         assert_ne!(bad, good);
