@@ -146,7 +146,10 @@ pub(super) fn of_volume(volume: &Value) -> Vec<String> {
     for (index, term) in items(spec.at("/nodeAffinity/required/nodeSelectorTerms")).enumerate() {
         expressions(&format!("spec.nodeAffinity.required.nodeSelectorTerms[{index}]"), term, &mut messages);
     }
-    let old = OLD_VOLUMES.iter().filter(|(kind, _)| spec.get(kind).is_some());
+    // Upstream warns about Flocker and Quobyte only in pods.
+    let old = OLD_VOLUMES
+        .iter()
+        .filter(|(kind, _)| spec.get(kind).is_some() && !["flocker", "quobyte"].contains(kind));
     messages.extend(old.map(|(kind, why)| format!("spec.{kind}: {why}")));
     messages
 }
@@ -216,13 +219,20 @@ fn overlaps(volume: &Value, messages: &mut Vec<String>) {
                 }
                 "downwardAPI" => FileSource("DownwardAPI", None),
                 "serviceAccountToken" => FileSource("ServiceAccountToken", None),
+                "clusterTrustBundle" => {
+                    FileSource("ClusterTrustBundle", of["name"].as_str().or(of["signerName"].as_str()))
+                }
+                "podCertificate" => FileSource("PodCertificate", None),
                 _ => continue,
             };
             let is_short = |name: &str| name.len() <= crate::limits::REPEATED_NAME_BYTES_MAX;
-            if !is_short(text(of, "/name")) || !is_short(text(of, "/secretName")) {
+            if !origin.1.is_none_or(is_short) {
                 continue;
             }
-            let files = items(of.get("items")).chain([of]).filter_map(|item| item["path"].as_str());
+            let own_files =
+                ["path", "certificateChainPath", "keyPath", "credentialBundlePath"].map(|field| &of[field]);
+            let files =
+                items(of.get("items")).map(|item| &item["path"]).chain(own_files).filter_map(Value::as_str);
             for file in files.filter(|file| is_short(file)) {
                 let file = file.trim_end_matches('/');
                 let key = [file, "/"].concat();
@@ -454,6 +464,15 @@ mod tests {
                 json!({"hostAliases": [{"ip": "1.1.1.1"}, {"ip": "1.1.1.1"}]}),
                 "spec.hostAliases[1].ip: duplicate ip \"1.1.1.1\"",
             ),
+            (
+                json!({"dnsConfig": {"nameservers": ["FD00::1"]}}),
+                r#"spec.dnsConfig.nameservers[0]: "FD00::1" should be in RFC 5952 canonical format ("fd00::1")"#,
+            ),
+            (
+                json!({"volumes": [{"name": "v", "projected": {"sources": [
+                    {"clusterTrustBundle": {"name": "b", "path": "a"}}, {"podCertificate": {"keyPath": "a/k"}}]}}]}),
+                r#"volume "v" (Projected): overlapping paths: "a/k" (PodCertificate) with "a" (ClusterTrustBundle "b")"#,
+            ),
             (json!({"imagePullSecrets": [{}]}), "spec.imagePullSecrets[0].name: invalid empty name \"\""),
             (
                 json!({"containers": [{"resources": {"limits": {"memory": "100m", "cpu": "100m"}}}]}),
@@ -482,6 +501,11 @@ mod tests {
             )
             .is_empty()
         );
+    }
+
+    #[test]
+    fn a_persistent_volume_has_fewer_deprecated_types_than_a_pod() {
+        assert_eq!(["rbd", "flocker"].map(|kind| of_volume(&json!({"spec": {kind: {}}})).len()), [1, 0]);
     }
 
     #[test]
