@@ -186,6 +186,11 @@ impl Follower {
         let is_renamed = before.as_ref().is_some_and(|known| known.built_from.1 != built_from.1);
         let converter = self.core.options.converters.get(&name).cloned().unwrap_or_default();
         let is_replaced = before.as_ref().is_some_and(|known| known.built_from != built_from);
+        // A terminating CRD keeps its cache, so that watchers see the deletion of each object. They could not
+        // resume in time, because the resource disappears with its last object.
+        let kept = before.iter().flat_map(|known| &known.rows).find_map(|row| row.location.as_ref());
+        let revision =
+            kept.filter(|_| meta::is_terminating(&brief)).map_or(revision, |kept| kept.declared_at);
         let has_finalizer = meta::finalizers(&brief).any(|finalizer| finalizer == CLEANUP);
         let is_due = meta::is_terminating(&brief) && has_finalizer && !self.cleaning.contains_key(&name);
         let stored =

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use registry::{ListOptions, Options, PatchBody, WatchOptions, WriteOptions};
+use registry::{EventKind, ListOptions, Options, PatchBody, WatchOptions, WriteOptions};
 use serde_json::{Value, json};
 
 use crate::{
@@ -195,4 +195,17 @@ async fn a_name_stays_with_its_definition_across_restarts_and_passes_to_only_one
     world.merge(&definitions("boats.example.com"), release).await.unwrap();
     until("the name to pass on", async || has("arks", "InitialNamesAccepted").await).await;
     assert!(has("barks", "ShortNamesConflict").await);
+}
+
+#[tokio::test]
+async fn a_watch_reports_the_objects_that_are_deleted_with_their_definition() {
+    let world = world().await;
+    world.define().await;
+    world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
+    let watch = world.registry.watch(&boats("v1", "").scope, &WatchOptions::default()).await.unwrap();
+    let target = definitions("boats.example.com");
+    world.registry.delete(&world.caller, &target, Value::Null, &WriteOptions::default()).await.unwrap();
+    let kinds = watch.map(|event| event.unwrap().kind).collect::<Vec<_>>();
+    let kinds = tokio::time::timeout(Duration::from_secs(30), kinds).await.unwrap();
+    assert_eq!(kinds.last(), Some(&EventKind::Deleted));
 }
