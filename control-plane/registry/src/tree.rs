@@ -5,7 +5,7 @@ use api::{Status, pointer::Pointer as _};
 use serde_json::{Map, Value};
 
 /// The parts of an object that were left unparsed, as canonical JSON.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Unparsed {
     pub(crate) managed_fields: Option<String>,
     /// Fields of `spec`, in key order.

@@ -187,7 +187,8 @@ pub trait Strategy: Send + Sync {
     fn prepare_status(&self, _context: Context<'_>, _old: &Value, _new: &mut Value) {}
 
     /// Returns the large spec fields that status updates and pod bindings leave unparsed. The strategy,
-    /// built-in admission and quota must not read these fields for such requests.
+    /// built-in admission and quota must not read these fields for such requests, except to validate
+    /// container statuses.
     fn spec_fields_unused_by_status(&self) -> &'static [&'static str] {
         &[]
     }

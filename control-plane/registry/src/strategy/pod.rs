@@ -10,6 +10,7 @@ use super::{
     pod_rules::{self, annotations},
     pod_spec,
     rules::{entries, immutable, items, quantity, same, text},
+    status::containers,
     warnings,
 };
 use crate::tree::{copy, items_mut, set, set_default, take};
@@ -118,6 +119,9 @@ impl Strategy for Pod {
                 immutable("status.qosClass", "/status/qosClass", old, new, causes)
             }
             _ => {}
+        }
+        if containers::is_checked(context.caller, old, new) {
+            containers::validate(old, new, causes);
         }
     }
 

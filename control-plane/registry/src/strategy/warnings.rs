@@ -168,6 +168,14 @@ pub(crate) fn of_addresses(object: &Value, paths: &[&str]) -> Vec<String> {
     paths.iter().flat_map(|path| values_at(object, path)).filter_map(warning).collect()
 }
 
+/// Warns about the addresses in a pod's status. Most status updates keep them, and skip the search.
+pub(crate) fn of_pod_addresses(old: &Value, new: &Value) -> Vec<String> {
+    if ["podIPs", "hostIPs"].into_iter().all(|field| old["status"][field] == new["status"][field]) {
+        return Vec::new();
+    }
+    of_addresses(new, &["status.podIPs.*.ip", "status.hostIPs.*.ip"])
+}
+
 /// Warns about deprecated node labels. Each path, written as for [`of_addresses`], leads to a label key or to
 /// a map of labels.
 pub(super) fn of_node_labels(object: &Value, paths: &[&str]) -> Vec<String> {

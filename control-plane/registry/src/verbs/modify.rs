@@ -20,7 +20,7 @@ use crate::{
     clock,
     contract::{Caller, Encoded, WriteOptions, Written},
     storage::{Outcome, codec, split},
-    strategy::rules::items,
+    strategy::{rules::items, status::containers},
     tree::{Unparsed, set, take},
 };
 
@@ -128,7 +128,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             (core.parse_in_request_version(row, current).await?, None)
         };
         let Proposal { object: mut new, mut warnings, applied } =
-            propose_on(current, &mut old, &mut apart, &mut self.propose)?;
+            propose_on(caller, current, &mut old, &mut apart, &mut self.propose)?;
         let has_partial_spec = apart.as_ref().is_some_and(|unparsed| !unparsed.spec.is_empty());
         let write = Write { applied, has_partial_spec, ..write };
         metadata::check_current(row, &old, &new)?;
@@ -158,6 +158,8 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         mutated.unparsed = apart.unwrap_or_default();
         if matches!(facet, Facet::Main | Facet::Scale) {
             warnings.extend(row.strategy.warnings(Some(&old), mutated.object()));
+        } else if !row.is_custom() && row.kind == "Pod" {
+            warnings.extend(crate::strategy::warnings::of_pod_addresses(&old, mutated.object()));
         } else if !row.is_custom() && mutated.object()["status"]["loadBalancer"].is_object() {
             let addresses = ["status.loadBalancer.ingress.*.ip"];
             warnings.extend(crate::strategy::warnings::of_addresses(mutated.object(), &addresses));
@@ -191,6 +193,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
 
 /// Runs `propose` on `old`, and parses the rest of the object if the outcome requires it.
 fn propose_on(
+    caller: &Caller,
     current: &Encoded,
     old: &mut Value,
     apart: &mut Option<Unparsed>,
@@ -209,6 +212,9 @@ fn propose_on(
         unparsed.restore_spec(&mut proposal.object)?;
         *old = current.tree()?;
         *apart = None;
+    } else if !unparsed.spec.is_empty() && containers::is_checked(caller, old, &proposal.object) {
+        unparsed.clone().restore_spec(old)?;
+        unparsed.restore_spec(&mut proposal.object)?;
     }
     Ok(proposal)
 }

@@ -406,3 +406,17 @@ async fn deleting_a_job_without_a_propagation_policy_warns() {
         assert_eq!(deletion.unwrap().warnings.len(), count);
     }
 }
+
+#[tokio::test]
+async fn only_a_node_may_report_an_unexpected_restart() {
+    let world = world().await;
+    let mut object = pod("p");
+    object["spec"]["restartPolicy"] = json!("Never");
+    world.create("pods", object).await.unwrap();
+    world.bind("p", "n").await.unwrap();
+    let target = at("pods", "p").subresource("status");
+    let patch = |state: &str| json!({"status": {"containerStatuses": [{"name": "c", "state": {state: {}}}]}});
+    world.merge(&target, patch("terminated")).await.unwrap();
+    assert_eq!(world.merge(&target, patch("running")).await.unwrap_err().code, 422);
+    world.patch_as(&as_node("n"), &target, PatchBody::Merge(patch("running"))).await.unwrap();
+}

@@ -3,6 +3,7 @@
 //! Errors that the stored status already has are ignored. Rules that must hold regardless belong in
 //! [`Strategy::validate_status`](super::Strategy::validate_status).
 
+pub(crate) mod containers;
 mod job;
 mod pod;
 

@@ -52,6 +52,11 @@ pub(super) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         for (at, entry) in items(status.get(field)).enumerate() {
             address(&format!("status.{field}[{at}]"), &entry["ip"], causes);
         }
+        let (list, is_v6) = (&status[field], |entry: &Value| text(entry, "/ip").contains(':'));
+        if list.get(2).is_some() || list.get(1).is_some_and(|second| is_v6(second) == is_v6(&list[0])) {
+            let why = "may specify no more than one IP for each IP family";
+            causes.push(Cause::invalid(format!("status.{field}"), list, why));
+        }
     }
 }
 
