@@ -13,14 +13,19 @@ const REASON_FORMAT: &str = "a condition reason must start with alphabetic chara
 
 /// Checks the conditions of an object.
 pub(super) fn validate(object: &Value, causes: &mut Vec<Cause>) {
+    validate_list("status.conditions", object.pointer("/status/conditions"), causes);
+}
+
+/// Checks the list of conditions at the path `list`.
+pub(super) fn validate_list(list: &str, conditions: Option<&Value>, causes: &mut Vec<Cause>) {
     let mut seen = BTreeSet::new();
-    for (at, condition) in items(object.pointer("/status/conditions")).enumerate() {
-        let path = |field: &str| format!("status.conditions[{at}].{field}");
+    for (at, condition) in items(conditions).enumerate() {
+        let path = |field: &str| format!("{list}[{at}].{field}");
         if !seen.insert(text(condition, "/type")) {
             causes.push(Cause::duplicate(path("type"), &condition["type"]));
         }
         qualified_name(&path("type"), text(condition, "/type"), causes);
-        status(&format!("status.conditions[{at}]"), condition, causes);
+        status(&format!("{list}[{at}]"), condition, causes);
         if condition["observedGeneration"].as_i64().is_some_and(i64::is_negative) {
             let why = "must be greater than or equal to zero";
             causes.push(Cause::invalid(path("observedGeneration"), &condition["observedGeneration"], why));

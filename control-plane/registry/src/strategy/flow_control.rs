@@ -10,6 +10,8 @@ use super::{
 use crate::flow_control::{self, CATCH_ALL, EXEMPT};
 
 const PRECEDENCE_MAX: i64 = 10_000;
+/// An annotation that only a removed API version may carry.
+const BETA_ANNOTATION: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
 const QUEUES_MAX: i64 = 10_000_000;
 /// The number of flow hash bits available for shuffle sharding.
 const HASH_BITS: f64 = 60.0;
@@ -179,6 +181,10 @@ pub(crate) struct PriorityLevel;
 impl Strategy for PriorityLevel {
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         let (name, spec) = (meta::name(object), &object["spec"]);
+        if meta::annotation(object, BETA_ANNOTATION).is_some() {
+            let why = format!("annotation '{BETA_ANNOTATION}' is forbidden");
+            causes.push(Cause::forbidden("metadata.annotations", &why));
+        }
         let kind = text(spec, "/type");
         if (name == EXEMPT) != (kind == "Exempt") {
             let why = "must be 'Exempt' if and only if `name` is 'exempt'";

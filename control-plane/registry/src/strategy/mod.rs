@@ -176,6 +176,11 @@ pub trait Strategy: Send + Sync {
     /// Applies the defaults of the status. A status update runs only these, because it ignores the spec.
     fn status_defaults(&self, _object: &mut Value) {}
 
+    /// Returns warnings about a new object that can be detected only before [`Self::prepare_create`].
+    fn submitted_warnings(&self, _object: &Value) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Initializes a new object and drops fields that clients may not set. The status has already been
     /// removed.
     fn prepare_create(&self, _context: Context<'_>, _object: &mut Value) {}

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{
     Context, Selectable, Strategy,
     resource_quota::COUNTS,
-    rules::{entries, items, one_of, quantity, round_up, same, text},
+    rules::{entries, items, one_of, positive, quantity, round_up, same, text},
 };
 use crate::tree::{set, take};
 
@@ -85,6 +85,7 @@ impl Strategy for Node {
                 causes.push(Cause::duplicate(path, taint));
             }
         }
+        avoided_pods(object, causes);
         validate_reported(&Value::Null, &object["status"], causes);
     }
 
@@ -98,6 +99,20 @@ impl Strategy for Node {
                 causes.push(Cause::forbidden(format!("spec.{field}"), "node updates may only change labels, taints, or capacity (or configSource, if the DynamicKubeletConfig feature gate is enabled)"));
             }
         }
+    }
+}
+
+/// Validates the deprecated annotation that lists the controllers whose pods should avoid the node.
+fn avoided_pods(node: &Value, causes: &mut Vec<Cause>) {
+    const KEY: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
+    let Some(written) = api::meta::annotation(node, KEY).filter(|written| !written.is_empty()) else {
+        return;
+    };
+    let is_controller = |entry: &Value| entry["podSignature"]["podController"]["controller"] == true;
+    let is_valid = |all: Value| all.is_object() && items(all.get("preferAvoidPods")).all(is_controller);
+    if !api::json::from_str::<Value>(written).is_ok_and(is_valid) {
+        let why = "must be a JSON object in which each `podSignature` points to a controller";
+        causes.push(Cause::invalid(format!("metadata.annotations.{KEY}"), &written.into(), why));
     }
 }
 
@@ -124,6 +139,9 @@ pub(super) fn validate_reported(before: &Value, status: &Value, causes: &mut Vec
             };
             causes.push(Cause::invalid(format!("status.{field}.{name}"), value, why));
         }
+    }
+    if let Some(swap) = status["nodeInfo"]["swap"].get("capacity") {
+        positive("status.nodeInfo.swap.capacity", swap, causes);
     }
     let mut previous = None;
     for (at, feature) in items(status.get("declaredFeatures")).enumerate() {

@@ -61,6 +61,12 @@ impl Strategy for Pod {
         set(object, &["status", field], value);
     }
 
+    fn submitted_warnings(&self, object: &Value) -> Vec<String> {
+        let mut messages = Vec::new();
+        annotations::warnings("", object, &mut messages);
+        messages
+    }
+
     fn prepare_create(&self, _: Context<'_>, object: &mut Value) {
         let class = qos_class(object);
         set(object, &["status"], json!({"phase": "Pending", "qosClass": class}));
@@ -316,6 +322,14 @@ fn validate_resize(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     if is_mirror(old) {
         return causes.push(Cause::forbidden("", "static pods cannot be resized"));
     }
+    if old["spec"]["os"]["name"] == "windows" {
+        return causes.push(Cause::forbidden("", "windows pods cannot be resized"));
+    }
+    // A node that can resize containers reports the resources of the running ones.
+    let running = items(old.at("/status/containerStatuses")).find(|one| one["state"]["running"].is_object());
+    if running.is_some_and(|status| status["resources"].is_null()) {
+        causes.push(Cause::forbidden("spec", "Pod running on node without support for resize"));
+    }
     if !same_containers(old, new, causes) {
         return;
     }
@@ -501,6 +515,19 @@ mod tests {
             let mut causes = Vec::new();
             validate_resize(&pod(&["a", "b"]), &pod(names), &mut causes);
             assert_eq!(causes.first().map(|cause| cause.field.as_str()), field);
+        }
+    }
+
+    #[test]
+    fn a_resize_needs_support_from_the_node() {
+        for (os, resources, count) in
+            [("linux", json!({}), 0), ("linux", Value::Null, 1), ("windows", json!({}), 1)]
+        {
+            let status = json!({"state": {"running": {}}, "resources": resources});
+            let pod = json!({"spec": {"os": {"name": os}}, "status": {"containerStatuses": [status]}});
+            let mut causes = Vec::new();
+            validate_resize(&pod, &pod, &mut causes);
+            assert_eq!(causes.len(), count, "{pod}");
         }
     }
 

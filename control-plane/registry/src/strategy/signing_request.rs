@@ -18,6 +18,8 @@ pub(crate) struct SigningRequest;
 const SIGNER: &[Selectable] = &[Selectable::text("spec.signerName", &["spec", "signerName"])];
 /// The legacy signer from the first version of the API.
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
+/// Fits a domain, a namespace and an object name, with their separators.
+const SIGNER_BYTES_MAX: usize = 253 + 1 + 63 + 1 + 253;
 const LIFETIME_MIN_S: i64 = 600;
 /// Condition types whose status must be `True` if present.
 const FINAL: [&str; 3] = ["Approved", "Denied", "Failed"];
@@ -183,6 +185,8 @@ pub(super) fn signer(path: &str, name: &str, causes: &mut Vec<Cause>) {
     let mut invalid = |value: &str, why: &str| causes.push(Cause::invalid(path, &value.into(), why));
     match (name, name.split_once('/')) {
         ("", _) => causes.push(Cause::required(path, "")),
+        _ if name.len() > SIGNER_BYTES_MAX => causes.push(Cause::too_long(path, SIGNER_BYTES_MAX)),
+        (_, Some((domain, _))) if domain.len() > 253 => causes.push(Cause::too_long(path, 253)),
         (LEGACY_SIGNER, _) => invalid(name, "the legacy signerName is not allowed via this API version"),
         (_, Some((domain, rest))) if !rest.contains('/') => {
             for (part, rule) in [(domain, NameRule::Label), (rest, NameRule::Subdomain)] {
@@ -247,6 +251,8 @@ mod tests {
             ("example.com/a/b", 1),
             ("Example.com/own", 1),
             (LEGACY_SIGNER, 1),
+            (format!("{}com/own", "a.".repeat(126)).as_str(), 1),
+            (format!("example.com/{}a", "a.".repeat(280)).as_str(), 1),
         ] {
             assert_eq!(faults(|causes| signer("spec.signerName", name, causes)).len(), expect, "{name:?}");
         }

@@ -49,6 +49,12 @@ impl Strategy for CsiDriver {
         for mode in items(spec("volumeLifecycleModes")) {
             one_of("spec.volumeLifecycleModes", Some(mode), &["Persistent", "Ephemeral"], causes);
         }
+        if let Some(in_secrets) = spec("serviceAccountTokenInSecrets")
+            && same(spec("tokenRequests"), None)
+        {
+            let why = "serviceAccountTokenInSecrets is set but no tokenRequests are specified";
+            causes.push(Cause::invalid("spec.serviceAccountTokenInSecrets", in_secrets, why));
+        }
         let mut audiences = HashSet::new();
         for (at, request) in items(spec("tokenRequests")).enumerate() {
             let path = format!("spec.tokenRequests[{at}]");

@@ -69,7 +69,12 @@ pub(super) fn of_pod(at: &str, pod: &Value) -> Vec<String> {
     let mut messages = Vec::new();
     labels_of_nodes(at, pod, &mut messages);
     messages.extend(of_annotations(at, pod, &OLD_ANNOTATIONS));
-    pod_rules::annotations::warnings(at, pod, &mut messages);
+    // A pod's profile annotations are checked earlier, before they are copied to its fields.
+    if !at.is_empty() {
+        pod_rules::annotations::warnings(at, pod, &mut messages);
+    }
+    let addresses = of_addresses(pod, &["spec.dnsConfig.nameservers.*", "spec.hostAliases.*.ip"]);
+    messages.extend(addresses.iter().map(|warning| format!("{at}{warning}")));
     for (index, volume) in items(pod.at("/spec/volumes")).enumerate() {
         let old = OLD_VOLUMES.iter().filter(|(kind, _)| volume.get(kind).is_some());
         messages.extend(old.map(|(kind, why)| format!("{at}spec.volumes[{index}].{kind}: {why}")));

@@ -329,6 +329,10 @@ fn strategy_type(object: &Value, field: &str, words: &[&str], causes: &mut Vec<C
 }
 
 fn deployment(object: &Value, causes: &mut Vec<Cause>) {
+    let rollback = api::meta::annotation(object, "deprecated.deployment.rollback.to");
+    if let Some(revision) = rollback.and_then(|revision| revision.parse::<i64>().ok()) {
+        non_negative("spec.rollback.version", Some(&revision.into()), causes);
+    }
     strategy_type(object, "strategy", &["Recreate", "RollingUpdate"], causes);
     let rolling = object.at("/spec/strategy/rollingUpdate");
     if text(object, "/spec/strategy/type") == "Recreate" {

@@ -100,6 +100,7 @@ impl Write<'_> {
 
     /// Sets the fields that the server computes for a new object.
     pub(super) fn prepare_create(&self, object: &mut Value) {
+        self.row.strategy.submitted_warnings(object).into_iter().for_each(|one| self.warnings.record(one));
         self.row.strategy.prepare_create(self.context(), object);
         self.complete_status(object);
     }

@@ -11,6 +11,8 @@ use super::{
     driver_name, list, opaque, pool_name, raw_object, set,
 };
 use crate::strategy::{
+    conditions,
+    fields::checks::bytes_max,
     pod_rules::node_selector,
     rules::{dns_label, immutable, items, one_of, text},
 };
@@ -54,16 +56,35 @@ pub(super) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         (true, false) => allocation(new, causes),
         (false, false) => immutable("status.allocation", "/status/allocation", old, new, causes),
     }
-    let allocated = allocated_devices(new);
+    let (allocated, mut seen) = (allocated_devices(new), HashSet::new());
     for (path, device) in list("status.devices", &new["status"]["devices"], LIST_MAX, causes) {
+        let name = json!(id(device)[..3].join("/"));
         if !allocated.contains(&id(device)) {
-            let bad_value = json!(id(device)[..3].join("/"));
-            causes.push(Cause::invalid(&path, &bad_value, "must be an allocated device in the claim"));
+            causes.push(Cause::invalid(&path, &name, "must be an allocated device in the claim"));
+        } else if !seen.insert(id(device)) {
+            causes.push(Cause::duplicate(&path, &name));
+        }
+        // Each driver writes back the entries of the others, which may predate a rule.
+        if items(old.pointer("/status/devices")).any(|stored| stored == device) {
+            continue;
         }
         list(&format!("{path}.conditions"), &device["conditions"], CONDITIONS_MAX, causes);
-        list(&format!("{path}.networkData.ips"), &device["networkData"]["ips"], ADDRESSES_MAX, causes);
+        conditions::validate_list(&format!("{path}.conditions"), device.get("conditions"), causes);
+        network_data(&format!("{path}.networkData"), &device["networkData"], causes);
         if !device["data"].is_null() {
             raw_object(&format!("{path}.data"), &device["data"], causes);
+        }
+    }
+}
+
+fn network_data(path: &str, data: &Value, causes: &mut Vec<Cause>) {
+    bytes_max::<256>(&format!("{path}.interfaceName"), &data["interfaceName"], causes);
+    bytes_max::<128>(&format!("{path}.hardwareAddress"), &data["hardwareAddress"], causes);
+    for (path, address) in set(&format!("{path}.ips"), &data["ips"], ADDRESSES_MAX, "", causes) {
+        let written = text(address, "");
+        if !written.parse::<ipnet::IpNet>().is_ok_and(|parsed| parsed.to_string() == written) {
+            let why = "must be an address in canonical CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
+            causes.push(Cause::invalid(path, address, why));
         }
     }
 }
@@ -94,6 +115,12 @@ fn allocation(claim: &Value, causes: &mut Vec<Cause>) {
         pool_name(&format!("{path}.pool"), text(result, "/pool"), causes);
         dns_label(&format!("{path}.device"), &result["device"], causes);
         binding_conditions(&path, result, causes);
+        if let Some(share) = result["shareID"].as_str()
+            && !uuid::Uuid::try_parse(share).is_ok_and(|parsed| parsed.to_string() == share)
+        {
+            let why = "must be a lowercase UUID of the form `xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx`";
+            causes.push(Cause::invalid(format!("{path}.shareID"), &result["shareID"], why));
+        }
     }
     // The list may be twice the usual maximum length, because it combines the configurations of the
     // DeviceClasses and the ResourceClaim.

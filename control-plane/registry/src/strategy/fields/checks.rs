@@ -152,6 +152,71 @@ pub(super) fn flocker(path: &str, source: &Value, causes: &mut Vec<Cause>) {
     if source.get("datasetName").is_some() == source.get("datasetUUID").is_some() {
         causes.push(Cause::required(path, "one of datasetName and datasetUUID is required"));
     }
+    if text(source, "/datasetName").contains('/') {
+        causes.push(Cause::invalid(
+            format!("{path}.datasetName"),
+            &source["datasetName"],
+            "must not contain '/'",
+        ));
+    }
+}
+
+pub(super) fn flex_options(path: &str, options: &Value, causes: &mut Vec<Cause>) {
+    for (key, _) in entries(Some(options)) {
+        let domain = format!(".{}", key.split('/').next().unwrap_or_default().to_lowercase());
+        if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
+            let why = "kubernetes.io and k8s.io namespaces are reserved";
+            causes.push(Cause::invalid(format!("{path}[{key}]"), &key.as_str().into(), why));
+        }
+    }
+}
+
+/// Validates a comma-separated list of `host:port` pairs.
+pub(super) fn host_ports(path: &str, value: &Value, causes: &mut Vec<Cause>) {
+    let is_host = |host: &str| !host.contains(':') || host.starts_with('[') && host.ends_with(']');
+    if !text(value, "").split(',').all(|pair| pair.rsplit_once(':').is_some_and(|(host, _)| is_host(host))) {
+        let why = "must be a host:port pair or multiple pairs separated by commas";
+        causes.push(Cause::invalid(path, value, why));
+    }
+}
+
+/// Validates a Windows user name, which may be preceded by a NetBIOS or DNS domain and a backslash.
+pub(super) fn windows_user(path: &str, value: &Value, causes: &mut Vec<Cause>) {
+    let name = text(value, "");
+    let (domain, user) = name.split_once('\\').map_or((None, name), |(domain, user)| (Some(domain), user));
+    let is_domain = |domain: &str| {
+        let is_netbios = (1..=15).contains(&domain.chars().count())
+            && !domain.starts_with('.')
+            && !domain.contains(|c: char| "/:*?\"<>|".contains(c));
+        let is_label = |label: &str| rules::name_faults(NameRule::Label, label).is_empty();
+        is_netbios || domain.len() < 256 && domain.to_ascii_lowercase().split('.').all(is_label)
+    };
+    let why = if name.contains(|c: char| c.is_ascii_control()) {
+        "cannot contain control characters"
+    } else if !domain.is_none_or(is_domain) {
+        "the domain must be a NetBIOS name or a DNS name"
+    } else if user.trim_matches(['.', ' ']).is_empty() {
+        "the user cannot be empty, or contain only periods and spaces"
+    } else if user.len() > 104 {
+        "the user must not be longer than 104 characters"
+    } else if user.contains(|c: char| "\"/\\:;|=,+*?<>@[]".contains(c)) {
+        "the user cannot contain any of \"/\\:;|=,+*?<>@[]"
+    } else {
+        return;
+    };
+    causes.push(Cause::invalid(path, value, why));
+}
+
+/// Requires topology terms to be unique, ignoring the order of their keys and values.
+pub(super) fn topologies(path: &str, list: &Value, causes: &mut Vec<Cause>) {
+    let mut seen = BTreeSet::new();
+    for (at, term) in items(Some(list)).enumerate() {
+        let pairs = items(term.get("matchLabelExpressions"))
+            .flat_map(|one| items(one.get("values")).map(move |value| (text(one, "/key"), text(value, ""))));
+        if !seen.insert(pairs.collect::<BTreeSet<_>>()) {
+            causes.push(Cause::duplicate(format!("{path}[{at}].matchLabelExpressions"), &"".into()));
+        }
+    }
 }
 
 pub(super) fn absolute(path: &str, value: &Value, causes: &mut Vec<Cause>) {
@@ -190,8 +255,7 @@ pub(super) fn subset(path: &str, subset: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Validates an optional port name.
-pub(super) fn port_label(path: &str, value: &Value, causes: &mut Vec<Cause>) {
+pub(super) fn label_or_empty(path: &str, value: &Value, causes: &mut Vec<Cause>) {
     if value != "" {
         label(path, value, causes);
     }
@@ -220,7 +284,12 @@ pub(super) fn class_parameters(path: &str, parameters: &Value, causes: &mut Vec<
 
 pub(super) fn tolerations(path: &str, list: &Value, causes: &mut Vec<Cause>) {
     pod_rules::tolerations(path, Some(list), causes);
-    unique(path, list, causes);
+    let mut seen = BTreeSet::new();
+    for (at, one) in items(Some(list)).enumerate() {
+        if !seen.insert(["/key", "/operator", "/value", "/effect"].map(|field| text(one, field))) {
+            causes.push(Cause::duplicate(format!("{path}[{at}]"), one));
+        }
+    }
 }
 
 pub(super) fn overhead(path: &str, overhead: &Value, causes: &mut Vec<Cause>) {

@@ -4,10 +4,10 @@ use super::{
     Rule,
     checks::{
         absolute, any, api_service, api_version, between, bytes_max, class_parameters, driver, each,
-        fibre_channel, flocker, identifier, iscsi_authentication, iscsi_name, items_max, label, labels,
-        lease, non_empty, non_negative, overhead, pod_cidrs, port, port_label, protocol, qualified,
-        revision_data, secret, segment, selector, subset, template_metadata, tolerations, unique, unique_by,
-        unique_names,
+        fibre_channel, flex_options, flocker, host_ports, identifier, iscsi_authentication, iscsi_name,
+        items_max, label, label_or_empty, labels, lease, non_empty, non_negative, overhead, pod_cidrs, port,
+        protocol, qualified, revision_data, secret, segment, selector, subset, template_metadata,
+        tolerations, topologies, unique, unique_by, unique_names, windows_user,
     },
     cross_field, optional, required,
 };
@@ -52,7 +52,10 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
         &[required("volumeID", any), required("secretRef.name", any)],
     ),
     ("core.v1.FCVolumeSource", &[cross_field(fibre_channel)]),
-    ("core.v1.FlexVolumeSource core.v1.FlexPersistentVolumeSource", &[required("driver", any)]),
+    (
+        "core.v1.FlexVolumeSource core.v1.FlexPersistentVolumeSource",
+        &[required("driver", any), optional("options", flex_options)],
+    ),
     ("core.v1.FlockerVolumeSource", &[cross_field(flocker)]),
     (
         "core.v1.GCEPersistentDiskVolumeSource",
@@ -66,9 +69,10 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
         ],
     ),
     (
-        "core.v1.GlusterfsVolumeSource core.v1.GlusterfsPersistentVolumeSource",
-        &[required("endpoints", any), required("path", any)],
+        "core.v1.GlusterfsPersistentVolumeSource",
+        &[required("endpoints", any), required("path", any), optional("endpointsNamespace", label)],
     ),
+    ("core.v1.GlusterfsVolumeSource", &[required("endpoints", any), required("path", any)]),
     (
         "core.v1.HostPathVolumeSource",
         &[
@@ -100,7 +104,10 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
     ("core.v1.PersistentVolumeClaimTemplate", &[optional("metadata", template_metadata)]),
     ("core.v1.PhotonPersistentDiskVolumeSource", &[required("pdID", any)]),
     ("core.v1.PortworxVolumeSource", &[required("volumeID", any)]),
-    ("core.v1.QuobyteVolumeSource", &[required("registry", any), required("volume", any)]),
+    (
+        "core.v1.QuobyteVolumeSource",
+        &[required("registry", host_ports), required("volume", any), optional("tenant", bytes_max::<64>)],
+    ),
     (
         "core.v1.RBDVolumeSource core.v1.RBDPersistentVolumeSource",
         &[required("monitors", any), required("image", any)],
@@ -113,6 +120,7 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
         "core.v1.StorageOSVolumeSource core.v1.StorageOSPersistentVolumeSource",
         &[required("volumeName", label), optional("volumeNamespace", label), required("secretRef.name", any)],
     ),
+    ("core.v1.TypedObjectReference", &[optional("namespace", label_or_empty)]),
     ("core.v1.VolumeNodeAffinity", &[required("required", any)]),
     ("core.v1.VsphereVirtualDiskVolumeSource", &[required("volumePath", any)]),
     // Storage.
@@ -130,7 +138,7 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
             optional("capacity", non_negative),
         ],
     ),
-    ("storage.v1.StorageClass", &[optional("allowedTopologies", unique)]),
+    ("storage.v1.StorageClass", &[optional("allowedTopologies", topologies)]),
     (
         "storage.v1.VolumeAttachmentSpec",
         &[
@@ -146,13 +154,15 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
     ("core.v1.ContainerRestartRule", &[required("action", any), required("exitCodes.operator", any)]),
     ("core.v1.NodeSpec", &[optional("podCIDRs", pod_cidrs)]),
     ("core.v1.PodSpec", &[optional("runtimeClassName", subdomain)]),
+    ("core.v1.ResourceClaim", &[optional("request", label)]),
     ("core.v1.Taint", &[required("key", qualified), optional("value", label_value), required("effect", any)]),
     (
         "core.v1.WindowsSecurityContextOptions",
         &[
             optional("gmsaCredentialSpecName", subdomain),
             optional("gmsaCredentialSpec", non_empty),
-            optional("runAsUserName", non_empty),
+            optional("gmsaCredentialSpec", bytes_max::<65_536>),
+            optional("runAsUserName", windows_user),
         ],
     ),
     (
@@ -207,7 +217,11 @@ pub(super) const TYPES: &[(&str, &[Rule])] = &[
     ),
     (
         "discovery.v1.EndpointPort",
-        &[optional("name", port_label), optional("protocol", protocol), optional("appProtocol", qualified)],
+        &[
+            optional("name", label_or_empty),
+            optional("protocol", protocol),
+            optional("appProtocol", qualified),
+        ],
     ),
     (
         "discovery.v1.EndpointSlice",

@@ -148,7 +148,7 @@ pub(in crate::strategy) fn validate_change(old: &Value, new: &Value, causes: &mu
 }
 
 /// Warns about annotations that are used instead of the equivalent fields. `at` is the field path of a pod
-/// template, or empty for a pod. A pod's AppArmor fields have already been populated from its annotations.
+/// template, or empty for a pod.
 pub(in crate::strategy) fn warnings(at: &str, pod: &Value, messages: &mut Vec<String>) {
     const NO_EFFECT: &str = r#"non-functional in v1.27+; use the "seccompProfile" field instead"#;
     const DEPRECATED: &str = r#"deprecated since v1.30; use the "appArmorProfile" field instead"#;
@@ -169,7 +169,7 @@ pub(in crate::strategy) fn warnings(at: &str, pod: &Value, messages: &mut Vec<St
             warn(&seccomp, NO_EFFECT);
         }
         if let Some(value) = annotation(pod, &app_armor)
-            && (at.is_empty() || container.at("/securityContext/appArmorProfile").is_none())
+            && container.at("/securityContext/appArmorProfile").is_none()
             && (shared.is_none() || shared != profile(value).as_ref())
         {
             warn(&app_armor, DEPRECATED);
