@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Informer, ObjectKey, Permissions,
+    Client, Context, Error, Informer, ObjectKey, Permissions, Queue,
     driver::{After, Reconcile},
 };
 use k8s_openapi::api::core::v1::Node;
@@ -25,6 +25,7 @@ const STEPS: [(usize, usize, u32); 5] =
 struct Controller {
     client: Client,
     nodes: Informer<Node>,
+    queue: Queue<ObjectKey>,
     step: AtomicUsize,
 }
 
@@ -33,9 +34,10 @@ pub(crate) fn permissions() -> Permissions {
 }
 
 pub(crate) fn start(context: &Context, _: &Options) {
-    let nodes = context.informers.get::<Node>();
-    let controller = Controller { client: context.client.clone(), nodes, step: AtomicUsize::new(0) };
-    context.controller("nodettl").reconciles(&controller.nodes).run(controller);
+    let (nodes, queue) = (context.informers.get::<Node>(), Queue::default());
+    let controller =
+        Controller { client: context.client.clone(), nodes, queue: queue.clone(), step: AtomicUsize::new(0) };
+    context.controller_with_queue("nodettl", queue).reconciles(&controller.nodes).run(controller);
 }
 
 /// Returns the index into `STEPS` for this node count, starting from the current `step`.
@@ -54,11 +56,13 @@ impl Reconcile for Controller {
     type Key = ObjectKey;
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
-        let Some(node) = self.nodes.get(key) else { return Ok(After::Change) };
         // Workers may race on `self.step`. This is harmless, because the next node change corrects a wrong
         // TTL step.
         let step = step(self.step.load(Ordering::Relaxed), self.nodes.len());
-        self.step.store(step, Ordering::Relaxed);
+        if self.step.swap(step, Ordering::Relaxed) != step {
+            self.nodes.list().iter().for_each(|node| self.queue.add(ObjectKey::of(&node.metadata)));
+        }
+        let Some(node) = self.nodes.get(key) else { return Ok(After::Change) };
         let wanted = STEPS[step].2.to_string();
         if node.metadata.annotations.as_ref().and_then(|a| a.get(TTL)) != Some(&wanted) {
             let patch = json!({"metadata": {"annotations": {TTL: wanted}}});

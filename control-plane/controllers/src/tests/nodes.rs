@@ -221,3 +221,20 @@ async fn a_terminating_node_gets_no_pod_cidr_and_a_failed_assignment_is_reported
     };
     assert_eq!(cluster.wait("the event", event).await, "CIDRAssignmentFailed");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_cache_ttl_reaches_nodes_that_have_not_changed() {
+    let cluster = Cluster::without_leader().await;
+    let _controller = super::restricted::Running::only(&cluster.objects, "ttl");
+    for (numbers, seconds) in [(0..1, "0"), (1..101, "15")] {
+        for number in numbers {
+            cluster.create::<Node>(json!({"metadata": {"name": format!("n{number}")}})).await;
+        }
+        cluster
+            .wait("the first node's TTL", async |c| {
+                let annotations = c.client.all::<Node>().get("n0").await.ok()?.metadata.annotations?;
+                (annotations.get("node.alpha.kubernetes.io/ttl")? == seconds).then_some(())
+            })
+            .await;
+    }
+}
