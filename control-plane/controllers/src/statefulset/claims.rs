@@ -46,6 +46,12 @@ pub(super) fn is_stale(set: &StatefulSet, pod: &str, claim: &PersistentVolumeCla
     policy(set).0 && owners.filter(|o| o.kind == "Pod").any(|o| o.name == pod)
 }
 
+/// Returns the owner of a claim that is about to be created, so that it has one even if the StatefulSet is
+/// deleted before the next reconcile.
+pub(super) fn first_owner(set: &StatefulSet) -> Option<OwnerReference> {
+    policy(set).1.then(|| refs::controller_reference(set))
+}
+
 /// Checks a PVC's owner references against the retention policy.
 pub(super) fn owners(set: &StatefulSet, pod: &Pod, claim: &PersistentVolumeClaim) -> Owners {
     let all = claim.metadata.owner_references.as_deref().unwrap_or(&[]);
@@ -92,6 +98,9 @@ mod tests {
                 "persistentVolumeClaimRetentionPolicy": {"whenScaled": scaled, "whenDeleted": deleted}}}))
             .unwrap()
         };
+        let created = |set| super::super::pod::claim(&set, 0, &PersistentVolumeClaim::default()).metadata;
+        assert_eq!(created(set("Retain", "Delete")).owner_references.unwrap()[0].uid, "set");
+        assert_eq!(created(set("Delete", "Retain")).owner_references, None);
         let owner = |kind: &str, name: &str, uid: &str| {
             let version = if kind == "Pod" { "v1" } else { "apps/v1" };
             json!({"apiVersion": version, "kind": kind, "name": name, "uid": uid, "controller": true, "blockOwnerDeletion": true})

@@ -7,7 +7,7 @@ use k8s_openapi::api::{
 };
 use serde_json::{Value, json};
 
-use super::plan;
+use super::{claims, plan};
 use crate::{history, podcontrol::from_template, pods};
 
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
@@ -37,6 +37,9 @@ pub(super) fn claim(
     claim.metadata.namespace.clone_from(&set.metadata.namespace);
     let selector = set.spec.selector.match_labels.clone();
     claim.metadata.labels.get_or_insert_default().extend(selector.into_iter().flatten());
+    if claim.metadata.owner_references.is_none() {
+        claim.metadata.owner_references = claims::first_owner(set).map(|owner| vec![owner]);
+    }
     claim.status = None;
     claim
 }
