@@ -92,7 +92,13 @@ fn assert_unnamed_fields_stay(object: &Value, patch: &Value, result: &Value) {
 /// `managedFields` can be parsed.
 pub fn apply(input: &[u8]) {
     let applied = |live: Option<&Value>, configuration: &Value, name: &str, force: bool| {
-        let manager = Manager { name, api_version: "apps/v1", subresource: "", time: "2026-01-01T00:00:00Z" };
+        let manager = Manager {
+            name,
+            api_version: "apps/v1",
+            subresource: "",
+            time: "2026-01-01T00:00:00Z",
+            versions: None,
+        };
         api::apply::apply(Table::builtin(), ty(), live, configuration, &manager, force)
     };
     let live = applied(None, &deployment(), "owner", false).expect("the Deployment is valid");

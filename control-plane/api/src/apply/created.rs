@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{
     set::{Element, Set},
-    walk::{Walk, by_identity, field_type, is_implicit, subtree_fields, walk},
+    walk::{Walk, by_identity, field_type, implicit_value, subtree_fields, walk},
 };
 use crate::{
     json::{push_escaped, sorted},
@@ -76,7 +76,7 @@ impl Writer<'_> {
         // A scalar value is a leaf regardless of its schema type.
         let is_scalar = !value.is_object() && !value.is_array();
         let ty = if is_scalar { None } else { field_type(self.table, parent, name).0 };
-        let here = is_added || is_scalar || !is_implicit(self.table, parent, name);
+        let here = is_added || is_scalar || implicit_value(self.table, parent, name).is_none();
         self.member("f:", name, |writer| writer.value(ty, value, here));
     }
 

@@ -8,6 +8,7 @@ use serde_json::{Value, json, value::RawValue};
 use super::{
     Manager,
     set::Set,
+    versions::{Group, Version},
     walk::{Difference, collapse_atomic},
 };
 use crate::{
@@ -205,6 +206,7 @@ impl Managers {
                 || changed.len() > SEARCHED_FIELDS_MAX
                 || fields == "{}"
                 || entry.is(manager, Operation::Update)
+                || !matches!(manager.version(&entry.api_version), Version::Same)
                 || changed.iter().any(|key| fields.contains(key.as_str()))
             {
                 entry.fields = crate::json::trusted::from_str(fields).map_err(invalid)?;
@@ -282,22 +284,57 @@ impl Managers {
         }
     }
 
-    /// Adapts the parsed entries to a custom resource's current schema, which may have changed since.
-    pub(super) fn follow_schema(&mut self, table: &Table, ty: TypeId) {
-        if table.is_custom() {
-            self.entries.iter_mut().for_each(|entry| collapse_atomic(table, Some(ty), &mut entry.fields));
+    /// Groups the entries by the API version that their paths refer to, starting with the request's. Drops the
+    /// entries of removed versions, and adapts the parsed ones to a custom resource's current schema.
+    pub(super) fn by_version<'a>(
+        self,
+        table: &'a Table,
+        ty: TypeId,
+        manager: &Manager<'a>,
+    ) -> Vec<Group<'a>> {
+        let group = |api_version: &str, table: &'a Table, ty: TypeId| Group {
+            api_version: api_version.to_owned(),
+            table,
+            ty,
+            managers: Self::default(),
+        };
+        let mut groups = vec![group(manager.api_version, table, ty)];
+        for mut entry in self.entries {
+            let at = match manager.version(&entry.api_version) {
+                Version::Removed => continue,
+                Version::Same => 0,
+                Version::Other(table, ty) => {
+                    let known = groups.iter().position(|group| group.api_version == entry.api_version);
+                    known.unwrap_or_else(|| {
+                        groups.push(group(&entry.api_version, table, ty));
+                        groups.len() - 1
+                    })
+                }
+            };
+            let Group { table, ty, managers, .. } = &mut groups[at];
+            if table.is_custom() {
+                collapse_atomic(table, Some(*ty), &mut entry.fields);
+            }
+            managers.entries.push(entry);
         }
+        groups
+    }
+
+    /// Reverses [`Self::by_version`].
+    pub(super) fn join(groups: Vec<Group<'_>>) -> Self {
+        Self { entries: groups.into_iter().flat_map(|group| group.managers.entries).collect() }
     }
 
     /// Removes the field manager's `Apply` entry from `managedFields`, if there is one, and returns the
-    /// fields that it owned.
-    pub fn take_apply(&mut self, manager: &Manager<'_>) -> Option<Set> {
+    /// fields that it owned, with its time.
+    pub fn take_apply(&mut self, manager: &Manager<'_>) -> Option<(Set, String)> {
         let at = self.entries.iter().position(|entry| {
             entry.operation == Operation::Apply
                 && entry.manager == manager.name
                 && entry.subresource == manager.subresource
         })?;
-        Some(self.entries.remove(at).fields)
+        let entry = self.entries.remove(at);
+        Some((entry.fields, entry.time))
     }
 
     /// Whether there are no entries.

@@ -26,13 +26,16 @@ mod created;
 pub mod managed;
 pub mod set;
 mod validate;
+mod versions;
 pub mod walk;
 
 use managed::{Managers, Operation};
 use set::Set;
+use versions::Group;
+pub use versions::{Version, Versions};
 
 /// The field manager of a write, as recorded in `metadata.managedFields`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct Manager<'a> {
     /// `fieldManager` of the request.
     pub name: &'a str,
@@ -42,6 +45,8 @@ pub struct Manager<'a> {
     pub subresource: &'a str,
     /// The current time in RFC 3339 format, with second precision.
     pub time: &'a str,
+    /// The kind's other API versions. If `None`, all versions have the same fields.
+    pub versions: Option<&'a dyn Versions>,
 }
 
 /// Merges a manager's `applied` configuration into `live`, or creates the object if `live` is `None`. The
@@ -73,8 +78,8 @@ pub fn apply(
     let empty = Value::Object(serde_json::Map::new());
     let live = live.unwrap_or(&empty);
     let mut managers = Managers::read(live)?;
-    managers.follow_schema(table, ty);
-    if managers.is_empty() && !live.as_object().is_some_and(serde_json::Map::is_empty) {
+    let exists = *live != empty;
+    if managers.is_empty() && exists {
         // The object has no `managedFields`, so attribute its existing fields to the placeholder manager
         // `before-first-apply`.
         let mut fields = walk::compare(table, ty, &empty, live).changed();
@@ -83,29 +88,24 @@ pub fn apply(
     }
     let mut named = walk::fields(table, ty, applied);
     named.strip_identity();
-    let before = managers.take_apply(manager);
+    let mut groups = managers.by_version(table, ty, manager);
     let mut merged = walk::merge(table, ty, without_managed_fields(live), applied);
-    let mut stale = before.unwrap_or_default();
-    stale.subtract(&named);
-    if !stale.is_empty() {
-        let mut kept = managers.union();
-        stale.subtract(&kept);
-        // Keep all applied fields, including those that identify the object, so that their parents are not
-        // pruned.
-        kept.add(walk::fields(table, ty, applied));
-        walk::remove(table, ty, &mut merged, &stale, &kept);
+    let mut last_time = String::new();
+    let mut entries = groups.iter_mut().map(|group| group.managers.take_apply(manager)).enumerate();
+    if let Some((at, (mut stale, time))) = entries.find_map(|(at, entry)| Some((at, entry?))) {
+        last_time = time;
+        if at == 0 {
+            stale.subtract(&named);
+        }
+        if !stale.is_empty() {
+            // A null must not keep its struct alive, with the defaults inside it.
+            let kept = walk::fields(table, ty, &without_nulls(applied));
+            let pruned = versions::prune(&groups, at, stale, &kept, merged, manager)?;
+            // Restore the nulls and empty lists that were pruned with their former contents.
+            merged = walk::merge(table, ty, pruned, applied);
+        }
     }
-    // The difference only affects other managers.
-    let difference = match managers.is_empty() {
-        true => walk::Difference::default(),
-        false => walk::compare(table, ty, live, &as_stored(table, ty, &merged)),
-    };
-    // If the diff reports an applied field as removed, the field was set to its zero value. Zero values are
-    // omitted in storage, but setting one still counts as a change.
-    let mut changed = difference.changed();
-    changed.add(difference.removed.leaves());
-    let changed = changed.intersect(&named);
-    let mut conflicts = managers.conflicts(&changed);
+    let mut conflicts = take_over(&mut groups, live, &merged, &named, manager)?;
     if !conflicts.is_empty() && !force {
         if manager.name == KUBECTL {
             let ours = last_applied(table, ty, live, manager);
@@ -116,14 +116,61 @@ pub fn apply(
             return Err(conflict(&conflicts));
         }
     }
-    managers.disown(&changed);
-    managers.disown(&difference.removed);
-    managers.put(manager, Operation::Apply, named);
+    // An entry's time tells when its manager last changed the object.
+    let is_unchanged = exists && {
+        let mut difference = walk::compare(table, ty, live, &merged);
+        difference.strip_identity();
+        difference.is_empty()
+    };
+    let time = if is_unchanged { last_time.as_str() } else { manager.time };
+    let mut managers = Managers::join(groups);
+    managers.put(&Manager { time, ..manager.clone() }, Operation::Apply, named);
     managers.write(&mut merged);
     if manager.name == KUBECTL {
         update_last_applied(&mut merged, applied);
     }
     Ok(merged)
+}
+
+/// Takes the fields that an apply changes or removes from their owners, and returns the resulting conflicts.
+fn take_over(
+    groups: &mut [Group<'_>],
+    live: &Value,
+    merged: &Value,
+    named: &Set,
+    manager: &Manager<'_>,
+) -> Result<Vec<(String, Set)>, Status> {
+    let mut conflicts = Vec::new();
+    let (table, ty) = (groups[0].table, groups[0].ty);
+    for (at, group) in groups.iter_mut().enumerate().filter(|(_, group)| !group.managers.is_empty()) {
+        let stored = as_stored(table, ty, merged);
+        let difference = match at {
+            0 => walk::compare(table, ty, live, &stored),
+            _ => group.compare(live, &stored, manager)?,
+        };
+        let mut changed = difference.changed();
+        if at == 0 {
+            // If the diff reports an applied field as removed, the field was set to its zero value. Zero
+            // values are omitted in storage, but setting one still counts as a change.
+            changed.add(difference.removed.leaves());
+            changed = changed.intersect(named);
+        }
+        conflicts.extend(group.managers.conflicts(&changed));
+        group.managers.disown(&changed);
+        group.managers.disown(&difference.removed);
+    }
+    Ok(conflicts)
+}
+
+fn without_nulls(value: &Value) -> Value {
+    match value {
+        Value::Object(fields) => {
+            let given = fields.iter().filter(|(_, value)| !value.is_null());
+            given.map(|(name, value)| (name.clone(), without_nulls(value))).collect()
+        }
+        Value::Array(items) => items.iter().map(without_nulls).collect(),
+        _ => value.clone(),
+    }
 }
 
 /// Merges `applied` into `live` with server-side apply semantics, without tracking ownership. Fails if
@@ -215,20 +262,27 @@ pub fn track(
         new.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.remove("managedFields"));
     // Sending `[{}]` resets `managedFields`, and sending a valid list replaces them. Anything else is
     // ignored, so that a client unaware of the field does not erase it.
-    let mut managers = match (&given, live) {
-        (Some(Value::Array(entries)), _) if is_reset(entries) => Managers::default(),
-        (Some(entries), Some(_)) if managed::fault(entries).is_none() => {
-            Managers::parse(entries).or_else(|_| Managers::read(live.unwrap_or(&empty)))?
-        }
-        (_, Some(live)) => Managers::read(live)?,
-        (_, None) => Managers::default(),
+    let supplied = match &given {
+        Some(Value::Array(entries)) if is_reset(entries) => Some(Managers::default()),
+        Some(entries) if managed::fault(entries).is_none() => Managers::parse(entries).ok(),
+        _ => None,
     };
+    let managers = supplied.map_or_else(|| Managers::read(live.unwrap_or(&empty)), Ok)?;
     if live.is_some() && managers.is_empty() {
         return Ok(());
     }
-    managers.follow_schema(table, ty);
-    record_update(&mut managers, walk::compare(table, ty, live.unwrap_or(&empty), new), manager);
-    managers.write(new);
+    let live = live.unwrap_or(&empty);
+    let groups = managers.by_version(table, ty, manager);
+    match record_update(groups, live, new, walk::compare(table, ty, live, new), manager) {
+        Ok(managers) => managers.write(new),
+        Err(why) => {
+            // The caller may try again.
+            if let Some(given) = given {
+                new["metadata"]["managedFields"] = given;
+            }
+            return Err(why);
+        }
+    }
     Ok(())
 }
 
@@ -247,22 +301,34 @@ pub fn track_text(
     };
     let Some(record) = record else { return Ok(None) };
     let difference = walk::compare(table, ty, live, new);
-    let mut managers = Managers::from_text(record, manager, &difference)?;
-    managers.follow_schema(table, ty);
-    record_update(&mut managers, difference, manager);
-    Ok(managers.into_text())
+    let groups = Managers::from_text(record, manager, &difference)?.by_version(table, ty, manager);
+    Ok(record_update(groups, live, new, difference, manager)?.into_text())
 }
 
-fn record_update(managers: &mut Managers, mut difference: walk::Difference, manager: &Manager<'_>) {
+/// Gives `manager` the fields in `difference`, which compares `live` and `new` in the request's version.
+fn record_update(
+    mut groups: Vec<Group<'_>>,
+    live: &Value,
+    new: &Value,
+    mut difference: walk::Difference,
+    manager: &Manager<'_>,
+) -> Result<Managers, Status> {
     difference.strip_identity();
     if difference.is_empty() {
-        return;
+        return Ok(Managers::join(groups));
+    }
+    for group in &mut groups[1..] {
+        let converted = group.compare(live, new, manager)?;
+        group.managers.disown(&converted.changed());
+        group.managers.disown(&converted.removed);
     }
     let mut changed = difference.added;
     changed.add(difference.modified);
+    let managers = &mut groups[0].managers;
     managers.disown_except(&changed, manager);
     managers.disown(&difference.removed);
     managers.add_update(manager, changed);
+    Ok(Managers::join(groups))
 }
 
 fn is_reset(entries: &[Value]) -> bool {

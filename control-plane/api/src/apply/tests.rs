@@ -11,7 +11,7 @@ fn deployment() -> (&'static Table, TypeId) {
 }
 
 fn by(name: &str) -> Manager<'_> {
-    Manager { name, api_version: "apps/v1", subresource: "", time: NOW }
+    Manager { name, api_version: "apps/v1", subresource: "", time: NOW, versions: None }
 }
 
 fn applied(live: Option<&Value>, config: Value, name: &str, force: bool) -> Result<Value, Status> {
@@ -432,5 +432,39 @@ fn an_applied_null_clears_a_scalar_and_conflicts_with_its_owner() {
     schema::check_applied(table, ty, &mut cleared, false).unwrap();
     assert_eq!(applied(Some(&live), cleared.clone(), "you", false).unwrap_err().code, 409);
     let forced = applied(Some(&live), cleared, "you", true).unwrap();
-    assert_eq!((&forced["spec"], owned(&forced, "you")), (&json!({}), json!({"f:spec": {"f:replicas": {}}})));
+    assert_eq!(
+        (&forced["spec"], owned(&forced, "you")),
+        (&json!({}), json!({"f:spec": {"f:replicas": {}, "f:strategy": {}}}))
+    );
+}
+
+#[test]
+fn an_applied_null_prunes_only_the_keys_of_its_manager() {
+    let live = applied_map("granular", None, json!({"a": 1}), "me").unwrap();
+    let shared = applied_map("granular", Some(&live), json!({"b": 1}), "you").unwrap();
+    let cleared = applied_map("granular", Some(&shared), Value::Null, "me").unwrap();
+    assert_eq!((&cleared["spec"], owned(&cleared, "me")), (&json!({"b": 1}), json!({"f:spec": {}})));
+    assert_eq!(applied_map("granular", Some(&live), Value::Null, "me").unwrap()["spec"], Value::Null);
+}
+
+#[test]
+fn a_keyed_list_has_no_owner_if_it_is_applied_empty_or_always_exists() {
+    let with = |containers: Value| config(json!({"template": {"spec": {"containers": containers}}}));
+    assert_eq!(applied(None, with(json!([])), "me", false).unwrap()["metadata"].get("managedFields"), None);
+    let ((table, ty), mut created) = (deployment(), with(json!([{"name": "c"}])));
+    track(table, ty, None, &mut created, &by("me")).unwrap();
+    assert_eq!(owned(&created, "me")["f:spec"]["f:template"]["f:spec"]["f:containers"].get("."), None);
+}
+
+#[test]
+fn an_apply_renews_its_time_only_if_it_changes_the_object() {
+    let (table, ty) = deployment();
+    let mut live = applied(None, config(json!({"replicas": 3})), "me", false).unwrap();
+    live["spec"]["paused"] = json!(true);
+    let later = Manager { time: "2026-01-02T00:00:00Z", ..by("me") };
+    for (replicas, time) in [(3, NOW), (4, later.time)] {
+        let wanted = config(json!({"replicas": replicas, "paused": true}));
+        let object = apply(table, ty, Some(&live), &wanted, &later, false).unwrap();
+        assert_eq!(object["metadata"]["managedFields"][0]["time"], time);
+    }
 }

@@ -50,11 +50,18 @@ pub(super) fn field_type(table: &Table, ty: Option<TypeId>, name: &str) -> (Opti
     }
 }
 
-/// Whether the field is a struct that exists whenever its parent does, so that no client adds or removes it.
-pub(super) fn is_implicit(table: &Table, ty: Option<TypeId>, name: &str) -> bool {
-    ty.and_then(|ty| table.field(ty, name)).is_some_and(|field| {
-        is_always_serialized(table, field) && matches!(walk(table, Some(field.ty)), Walk::Fields(_))
-    })
+/// If the field is a struct or list that exists whenever its parent does, returns its empty value. No client
+/// adds or removes such a field.
+pub(super) fn implicit_value(table: &Table, ty: Option<TypeId>, name: &str) -> Option<Value> {
+    let field = table.field(ty?, name)?;
+    match walk(table, Some(field.ty)) {
+        Walk::Fields(_) => is_always_serialized(table, field).then(|| Value::Object(Map::new())),
+        Walk::Items { .. } => {
+            let is_optional = table.is_custom() || field.go.omit_empty || field.go.omit_zero;
+            (!is_optional).then(|| Value::Array(Vec::new()))
+        }
+        Walk::Leaf => None,
+    }
 }
 
 /// Returns the path element that identifies a list item, or `None` if a keyed item has none of its key
@@ -88,10 +95,11 @@ pub(super) fn identity(
     (!key.is_empty()).then(|| Element::Key(crate::json::canonical(&Value::Object(key))))
 }
 
-fn is_empty_container(value: &Value) -> bool {
-    match value {
-        Value::Object(map) => map.is_empty(),
-        Value::Array(list) => list.is_empty(),
+/// Whether `value` has fields or items that are merged separately.
+fn has_parts(table: &Table, ty: Option<TypeId>, value: &Value) -> bool {
+    match (walk(table, ty), value) {
+        (Walk::Fields(_), Value::Object(map)) => !map.is_empty(),
+        (Walk::Items { .. }, Value::Array(list)) => !list.is_empty(),
         _ => false,
     }
 }
@@ -108,7 +116,7 @@ fn named(table: &Table, ty: Option<TypeId>, value: &Value) -> Set {
             for (name, value) in map {
                 let (ty, declared) = field_type(table, id, name);
                 let mut below = named(table, ty, value);
-                below.here |= !declared || value.is_null() || is_empty_container(value);
+                below.here |= !declared || value.is_null() || value.as_object().is_some_and(Map::is_empty);
                 set.insert(Element::Field(name.clone()), below);
             }
             set
@@ -186,8 +194,8 @@ fn differ(
                     if old == new {
                         continue;
                     }
-                    let empty = Value::Object(Map::new());
-                    let absent = is_implicit(table, id, name).then_some(&empty);
+                    let empty = implicit_value(table, id, name);
+                    let absent = empty.as_ref();
                     let (ty, element) = (field_type(table, id, name).0, Element::Field(name.clone()));
                     step(table, ty, element, old.or(absent), new.or(absent), into);
                 }
@@ -325,12 +333,17 @@ fn merge_value(table: &Table, ty: Option<TypeId>, live: Value, applied: &Value) 
     match (walk(table, ty), live, applied) {
         (Walk::Fields(id), Value::Object(mut live), Value::Object(applied)) => {
             for (name, value) in applied {
+                let ty = field_type(table, id, name).0;
+                // Null names no parts, so it leaves those of other managers alone.
+                if value.is_null() && live.get(name).is_some_and(|field| has_parts(table, ty, field)) {
+                    continue;
+                }
                 // In a custom resource, null is an ordinary value. Nulls that the schema forbids are pruned
                 // later.
                 if value.is_null() && !table.is_custom() {
                     live.remove(name);
                 } else if let Some(field) = live.get_mut(name) {
-                    *field = merge_value(table, field_type(table, id, name).0, field.take(), value);
+                    *field = merge_value(table, ty, field.take(), value);
                 } else {
                     live.insert(name.clone(), value.clone());
                 }

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use super::limits::REPORTED_FIELDS_MAX;
 use super::path::Path;
 use super::scalar::{base64, int_or_string, integer, json_kind, quantity, time};
-use super::shape::{Field, ListKind, NullElement, Shape};
+use super::shape::{Field, NullElement, Shape};
 use super::table::{Table, TypeId};
 use super::union::{JSON_SCHEMA, Union};
 use crate::{GroupVersionKind, Status, status::Cause};
@@ -60,7 +60,7 @@ pub fn check(table: &Table, ty: TypeId, value: &mut Value, prune: bool) -> Resul
 }
 
 /// Like [`check`], but for an applied configuration. Zero values are kept, because they may override existing
-/// values. So is a null that clears a scalar or an atomic value.
+/// values. So are nulls, because their fields get an owner.
 pub fn check_applied(
     table: &Table,
     ty: TypeId,
@@ -160,8 +160,8 @@ impl Walk<'_> {
                 continue;
             };
             if value.is_null() {
-                let clears = self.keep_zeros && !is_merged(table, field.ty);
-                if (native || !field.nullable) && !clears {
+                let is_applied = self.keep_zeros && !(name == "metadata" && matches!(place.path, Path::Root));
+                if (native || !field.nullable) && !is_applied {
                     drop.push(name.clone());
                 }
                 continue;
@@ -249,16 +249,6 @@ impl Walk<'_> {
             None => format!("json: cannot unmarshal {found} into Go value of type {kind}"),
         };
         TypeError { message, restoring }
-    }
-}
-
-/// Whether server-side apply merges a value of this type with the existing one, instead of replacing it.
-fn is_merged(table: &Table, ty: TypeId) -> bool {
-    match &table.get(ty).shape {
-        Shape::Object { atomic, .. } | Shape::Map { atomic, .. } => !atomic,
-        Shape::List { kind, .. } => *kind != ListKind::Atomic,
-        Shape::Any => table.is_custom(),
-        _ => false,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Admission control: plugins that mutate or reject writes after authorization.
 //!
 //! ```text
-//!   request --> mutate --> defaults, managed fields, validation --> validate --> protected data --> ResourceQuota --> storage
+//!   request --> managed fields --> mutate --> defaults, validation --> validate --> protected data --> ResourceQuota --> storage
 //! ```
 //!
 //! The mutating and validating phases both run the plugins of a [`Registry`] in order: built-in plugins in

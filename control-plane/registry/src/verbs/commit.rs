@@ -11,7 +11,9 @@ use serde_json::Value;
 use super::{
     Core,
     facet::{self, Facet},
-    fence, list_limits, metadata, quota, zero_values,
+    fence, list_limits, metadata, quota,
+    versions::OtherVersions,
+    zero_values,
 };
 use crate::{
     Resource,
@@ -124,13 +126,30 @@ impl Write<'_> {
         self.validate(Some(old), mutated)
     }
 
-    /// Restores the fields that this write may not change, and sets derived fields.
-    fn prepare(&self, old: &Value, new: &mut Value) {
+    /// Undoes the differences from `old` that do not count as changes: the notation of zero values, and metadata
+    /// that this write may not change.
+    fn normalize(&self, old: &Value, new: &mut Value) {
         match self.facet {
             Facet::Main | Facet::Scale | Facet::EphemeralContainers | Facet::Resize => {
                 if let Some(schema) = self.builtin_schema() {
                     zero_values::align(schema.table(), schema.ty, old, new);
                 }
+            }
+            Facet::Status | Facet::Approval => {
+                for field in facet::kept_by_status(self.row) {
+                    copy(old, new, &["metadata", field]);
+                }
+                self.complete_status(new);
+            }
+            Facet::Finalize => {}
+        }
+    }
+
+    /// Restores the fields that this write may not change, and sets derived fields.
+    fn prepare(&self, old: &Value, new: &mut Value) {
+        match self.facet {
+            Facet::Main | Facet::Scale | Facet::EphemeralContainers | Facet::Resize => {
+                self.normalize(old, new);
                 self.row.strategy.prepare_update(self.context(), old, new);
                 metadata::count_generation(self.row, old, new);
             }
@@ -170,40 +189,82 @@ impl Write<'_> {
     }
 
     /// Records field ownership. It is written to `apart` if `managedFields` were left unparsed, and to the
-    /// object otherwise.
-    pub(super) fn track(
+    /// object otherwise. Call this before admission: if the client owned the fields that admission adds, they
+    /// would be removed or cause conflicts in a later apply.
+    pub(super) async fn track(
         &self,
         old: Option<&Value>,
         object: &mut Value,
-        apart: Option<&mut Unparsed>,
+        mut apart: Option<&mut Unparsed>,
     ) -> Result<(), Status> {
         if self.applied {
             return Ok(());
         }
-        let Some(schema) = self.stored_schema() else { return Ok(()) };
-        let api_version = self.row.api_version();
-        let manager = self.manager(&api_version);
-        if self.is_restore() && object.at("/metadata/managedFields").is_some() {
-            // Compare the object with itself. This validates the `managedFields` entries without assigning
-            // any fields to the writer.
-            let same = object.clone();
-            return apply::track(schema.table(), schema.ty, Some(&same), object, &manager);
+        if let Some(old) = old {
+            self.normalize(old, object);
+            let versions = OtherVersions::new(self.core, self.row);
+            loop {
+                if self.track_served(Some(old), object, apart.as_deref_mut(), Some(&versions)).is_ok() {
+                    return Ok(());
+                }
+                // As upstream, a failed conversion does not fail an update.
+                if !matches!(versions.call_webhook().await, Ok(true)) {
+                    break;
+                }
+            }
         }
-        let Some(Unparsed { managed_fields: text, .. }) = apart else {
-            return apply::track(schema.table(), schema.ty, old, object, &manager);
-        };
-        take(object, &["metadata", "managedFields"]);
-        *text = apply::track_text(schema.table(), schema.ty, old, object, text.as_deref(), &manager)?;
-        Ok(())
+        self.track_served(old, object, apart, None)
     }
 
-    /// Returns the field manager entry for this write.
-    pub(super) fn manager<'m>(&'m self, api_version: &'m str) -> apply::Manager<'m> {
+    /// Tracks ownership in the request's API version, to which the paths of its entry must refer.
+    fn track_served(
+        &self,
+        old: Option<&Value>,
+        object: &mut Value,
+        apart: Option<&mut Unparsed>,
+        versions: Option<&dyn apply::Versions>,
+    ) -> Result<(), Status> {
         let name = match self.options.field_manager.as_str() {
             "" => UNKNOWN_MANAGER,
             name => name,
         };
-        apply::Manager { name, api_version, subresource: &self.target.subresource, time: self.now }
+        let (api_version, subresource) = (self.row.api_version(), &self.target.subresource);
+        let manager =
+            apply::Manager { name, api_version: &api_version, subresource, time: self.now, versions };
+        if self.row.is_custom() || !self.row.is_converted() {
+            return self.track_as(&manager, old, object, apart);
+        }
+        let served = |object: &Value| {
+            let mut served = object.clone();
+            conversion::to_served(self.row, &mut served);
+            served
+        };
+        let (old, mut new) = (old.map(served), served(object));
+        self.track_as(&manager, old.as_ref(), &mut new, apart)?;
+        copy(&new, object, &["metadata", "managedFields"]);
+        Ok(())
+    }
+
+    fn track_as(
+        &self,
+        manager: &apply::Manager<'_>,
+        old: Option<&Value>,
+        object: &mut Value,
+        apart: Option<&mut Unparsed>,
+    ) -> Result<(), Status> {
+        let Some(schema) = &self.row.schema else { return Ok(()) };
+        if self.is_restore() && object.at("/metadata/managedFields").is_some() {
+            // Compare the object with itself. This validates the `managedFields` entries without assigning
+            // any fields to the writer.
+            let same = object.clone();
+            return apply::track(schema.table(), schema.ty, Some(&same), object, manager);
+        }
+        let Some(Unparsed { managed_fields: text, .. }) = apart else {
+            return apply::track(schema.table(), schema.ty, old, object, manager);
+        };
+        take(object, &["metadata", "managedFields"]);
+        *text = apply::track_text(schema.table(), schema.ty, old, object, text.as_deref(), manager)?;
+        Ok(())
     }
 
     /// Returns the schema of the object version that request handlers operate on.

@@ -90,10 +90,9 @@ pub(super) async fn create_object(
         let target = Target { name, ..target.clone() };
         let admission_warnings = Warnings::default();
         let write = Write { target: &target, applied, ..call.write(row, &now, &admission_warnings) };
-        // Record field ownership before admission. If the client owned fields added by admission, a later
-        // apply that omits them would remove them.
-        let mut apart = (!applied && write.can_split(Operation::Create).await?).then(Unparsed::default);
-        write.track(None, &mut draft, apart.as_mut())?;
+        let is_plain = !applied && draft.at("/metadata/managedFields").is_none();
+        let mut apart = (is_plain && write.can_split(Operation::Create).await?).then(Unparsed::default);
+        write.track(None, &mut draft, apart.as_mut()).await?;
         let mut mutated = write.mutate(Operation::Create, None, draft).await?;
         mutated.unparsed = apart.unwrap_or_default();
         if let Some(prefix) = prefix.as_ref().filter(|_| meta::name(mutated.object()).is_empty()) {

@@ -31,6 +31,7 @@ mod unsafe_delete;
 mod unsent;
 pub(crate) mod unstored_requests;
 pub(crate) mod update;
+mod versions;
 mod view;
 pub(crate) mod watch;
 mod withheld;

@@ -1,7 +1,7 @@
 //! Modifies an existing object for an update, patch, binding or eviction.
 //!
-//! Each attempt runs the full write path: the change, mutating admission, strategy preparation, validation,
-//! field management, validating admission and the transaction.
+//! Each attempt runs the full write path: the change, field management, mutating admission, strategy
+//! preparation, validation, validating admission and the transaction.
 
 use api::{Status, meta, objects::Target, pointer::Pointer as _};
 use async_trait::async_trait;
@@ -21,7 +21,7 @@ use crate::{
     contract::{Caller, Encoded, WriteOptions, Written},
     storage::{Outcome, codec, split},
     strategy::{rules::items, status::containers},
-    tree::{Unparsed, set, take},
+    tree::{Unparsed, take},
 };
 
 /// The complete object that a modification proposes to store.
@@ -140,10 +140,14 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         if facet == Facet::Main {
             metadata::default_labels(row, &mut new);
         }
+        let stored_record = apart.as_ref().and_then(|unparsed| unparsed.managed_fields.clone());
+        write.track(Some(&old), &mut new, apart.as_mut()).await?;
+        let record = apart.as_ref().and_then(|unparsed| unparsed.managed_fields.as_deref());
         let mut mutated = write.mutate(Operation::Update, Some(&old), new).await?;
         write.check_update(&old, &mut mutated).await?;
         let is_finished = is_finished(row, mutated.object());
-        if is_unchanged(&old, mutated.object_mut(), applied)
+        if is_unchanged(&old, mutated.object())
+            && is_same_text(stored_record.as_deref(), record)
             && !is_finished
             && write.is_up_to_date(current, &old).await?
         {
@@ -154,7 +158,6 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             let json = core.show(row, facet, json).await?;
             return Ok(Attempt::Unchanged(Written { json, warnings, created: false }));
         }
-        write.track(Some(&old), mutated.object_mut(), apart.as_mut())?;
         mutated.unparsed = apart.unwrap_or_default();
         if matches!(facet, Facet::Main | Facet::Scale) {
             warnings.extend(row.strategy.warnings(Some(&old), mutated.object()));
@@ -238,26 +241,19 @@ pub(super) fn is_finished(row: &Resource, object: &Value) -> bool {
 }
 
 /// Whether a write changes nothing except `managedFields` timestamps and order.
-fn is_unchanged(old: &Value, new: &mut Value, applied: bool) -> bool {
-    let record = take(new, &["metadata", "managedFields"]);
-    let before = old.at("/metadata/managedFields");
-    let same_record = match (&record, before) {
-        (None, _) => true,
-        (Some(record), Some(before)) if applied => is_same_record(record, before),
-        (Some(record), Some(before)) => record == before,
-        (Some(record), None) => *record == serde_json::json!([{}]),
-    };
-    let same = same_record && {
-        let (Some(a), Some(b)) = (old.as_object(), new.as_object()) else { return false };
-        let rest = |key: &&String| *key != "metadata";
-        a.keys().filter(rest).eq(b.keys().filter(rest))
-            && a.iter().filter(|(key, _)| *key != "metadata").all(|(key, value)| b.get(key) == Some(value))
-            && is_same_metadata(a.get("metadata"), b.get("metadata"))
-    };
-    if let Some(record) = record {
-        set(new, &["metadata", "managedFields"], record);
-    }
-    same
+fn is_unchanged(old: &Value, new: &Value) -> bool {
+    let (Some(a), Some(b)) = (old.as_object(), new.as_object()) else { return false };
+    let rest = |key: &&String| *key != "metadata";
+    a.keys().filter(rest).eq(b.keys().filter(rest))
+        && a.iter().filter(|(key, _)| *key != "metadata").all(|(key, value)| b.get(key) == Some(value))
+        && is_same_metadata(a.get("metadata"), b.get("metadata"))
+        && is_same_record(&old["metadata"]["managedFields"], &new["metadata"]["managedFields"])
+}
+
+/// Like [`is_same_record`], for `managedFields` that were left unparsed.
+fn is_same_text(a: Option<&str>, b: Option<&str>) -> bool {
+    let parse = |text: Option<&str>| text.and_then(|text| api::json::trusted::from_str::<Value>(text).ok());
+    a == b || parse(a).zip(parse(b)).is_some_and(|(a, b)| is_same_record(&a, &b))
 }
 
 fn is_same_metadata(old: Option<&Value>, new: Option<&Value>) -> bool {
@@ -271,8 +267,8 @@ fn is_same_record(a: &Value, b: &Value) -> bool {
         let fields = ["manager", "operation", "apiVersion", "subresource", "fieldsType", "fieldsV1"];
         let mut entries: Vec<_> =
             items(Some(record)).map(|entry| fields.map(|field| &entry[field])).collect();
-        // Ignore the order of `managedFields`, because it depends on the times, which an apply renews even
-        // if nothing changed.
+        // Ignore the order of `managedFields`, because it depends on the times, which a write renews even
+        // if admission reverts its changes.
         entries.sort_by_key(|entry| entry.map(Value::as_str));
         entries
     }

@@ -20,6 +20,7 @@ use super::{
     metadata,
     modify::{Proposal, Reads},
     scale,
+    versions::OtherVersions,
 };
 use crate::{
     Resource,
@@ -38,8 +39,8 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
     let facet = Facet::of(&row, &target.subresource)?;
     row.require_verb("patch")?;
     check_scope(&row, &target.scope.namespace, true)?;
-    let patcher =
-        Patcher { row: &row, target, options, facet, kind: facet.kind(&row), schema: facet.schema(&row) };
+    let (kind, schema, versions) = (facet.kind(&row), facet.schema(&row), OtherVersions::new(core, &row));
+    let patcher = Patcher { row: &row, target, options, facet, kind, schema, versions };
     if let PatchBody::Apply { object, .. } = &mut body {
         decode::check_applied(&patcher.kind, patcher.schema.as_ref(), object)?;
         metadata::identify(&row, target, object)?;
@@ -54,7 +55,12 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
     let modify = call.modify(&row, facet);
     let reads = reads(&body);
     for _ in 0..limits::CREATE_ON_UPDATE_ATTEMPTS_MAX {
-        let written = modify.run_reading(reads, |old| patcher.change(old, &body)).await?;
+        let written = loop {
+            let outcome = modify.run_reading(reads, |old| patcher.change(old, &body)).await;
+            if outcome.is_ok() || !patcher.versions.call_webhook().await? {
+                break outcome?;
+            }
+        };
         if let Some(written) = written {
             return Ok(written);
         }
@@ -105,6 +111,7 @@ struct Patcher<'a> {
     facet: Facet,
     kind: GroupVersionKind,
     schema: Option<Schema>,
+    versions: OtherVersions<'a>,
 }
 
 impl Patcher<'_> {
@@ -223,6 +230,7 @@ impl Patcher<'_> {
             api_version: &api_version,
             subresource: &self.target.subresource,
             time: &now,
+            versions: Some(&self.versions),
         };
         apply::apply(schema.table(), schema.ty, live, object, &manager, force)
     }

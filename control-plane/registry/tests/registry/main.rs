@@ -19,6 +19,7 @@ mod guard;
 mod lists;
 mod nested_json;
 mod nulls;
+mod ownership;
 mod past;
 mod patches;
 mod plugins;

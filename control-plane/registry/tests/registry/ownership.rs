@@ -1,0 +1,134 @@
+//! Field ownership across API versions, admission and creation.
+
+use std::{sync::Arc, time::Duration};
+
+use api::{GroupVersionResource, Status, objects::Target};
+use async_trait::async_trait;
+use bytes::Bytes;
+use registry::{
+    PatchBody, WriteOptions,
+    outbound::{CallError, Webhooks},
+};
+use serde_json::{Value, json};
+
+use crate::{
+    custom::{boats, definition, definitions},
+    support::{World, at, deployment, until, world},
+};
+
+async fn apply(world: &World, target: &Target, manager: &str, spec: Value) -> Result<Value, Status> {
+    let options = WriteOptions { field_manager: manager.into(), ..WriteOptions::default() };
+    let patch =
+        PatchBody::Apply { object: json!({"metadata": {"name": target.name}, "spec": spec}), force: false };
+    let written = world.registry.patch(&world.caller, target, patch, &options).await?;
+    Ok(serde_json::from_slice(&written.json).unwrap())
+}
+
+fn owned(object: &Value, manager: &str) -> Value {
+    let entries = object["metadata"]["managedFields"].as_array().unwrap();
+    entries
+        .iter()
+        .find(|entry| entry["manager"] == manager)
+        .map_or(Value::Null, |entry| entry["fieldsV1"].clone())
+}
+
+/// A conversion webhook for which the `cargo.tons` of `v1` is the `cargo.weight` of `v1beta1`.
+struct Renaming;
+
+#[async_trait]
+impl Webhooks for Renaming {
+    async fn call(&self, _: &Value, body: Bytes, _: Duration) -> Result<Bytes, CallError> {
+        let mut review: Value = serde_json::from_slice(&body).unwrap();
+        let request = review["request"].take();
+        let is_new = request["desiredAPIVersion"] == "example.com/v1";
+        let (from, to) = if is_new { ("weight", "tons") } else { ("tons", "weight") };
+        let mut objects = request["objects"].as_array().unwrap().clone();
+        for object in &mut objects {
+            object["apiVersion"] = request["desiredAPIVersion"].clone();
+            let Some(Value::Object(cargo)) = object.pointer_mut("/spec/cargo") else { continue };
+            if let Some(value) = cargo.remove(from) {
+                cargo.insert(to.to_owned(), value);
+            }
+        }
+        review["response"] =
+            json!({"uid": request["uid"], "convertedObjects": objects, "result": {"status": "Success"}});
+        Ok(review.to_string().into())
+    }
+}
+
+#[tokio::test]
+async fn a_renamed_field_keeps_its_owners_across_versions() {
+    let world = world().await;
+    world.registry.set_webhooks(Arc::new(Renaming));
+    let mut defined = definition();
+    defined["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
+        "clientConfig": {"url": "https://x.io/convert"}, "conversionReviewVersions": ["v1"]}});
+    world.define_as(defined).await;
+    let (old, new) = (boats("v1beta1", "b"), boats("v1", "b"));
+    let with = |cargo: Value| json!({"sail": "gaff", "cargo": cargo});
+    let cargo = async |manager: &str, cargo: Value| {
+        apply(&world, &new, manager, with(cargo)).await.map(|boat| boat["spec"]["cargo"].clone())
+    };
+    apply(&world, &old, "me", with(json!({"weight": 1}))).await.unwrap();
+    assert_eq!(cargo("you", json!({"tons": 2})).await.unwrap_err().code, 409);
+    cargo("you", json!({"tons": 1})).await.unwrap();
+    assert_eq!(cargo("you", json!({"kind": "tea"})).await.unwrap(), json!({"kind": "tea", "tons": 1}));
+    assert_eq!(cargo("me", json!({})).await.unwrap(), json!({"kind": "tea"}));
+
+    apply(&world, &old, "me", with(json!({"weight": 1}))).await.unwrap();
+    let updated = world.merge(&new, json!({"spec": {"cargo": {"tons": 3}}})).await.unwrap();
+    assert_eq!(owned(&updated, "me"), json!({"f:spec": {"f:sail": {}}}));
+}
+
+#[tokio::test]
+async fn the_owner_of_an_autoscalers_cpu_target_owns_its_metrics() {
+    let world = world().await;
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
+    let spec = json!({"scaleTargetRef": target, "maxReplicas": 2, "targetCPUUtilizationPercentage": 50});
+    let object = json!({"metadata": {"name": "h"}, "spec": spec});
+    world.create("horizontalpodautoscalers", object).await.unwrap();
+    let v2 =
+        Target::new(GroupVersionResource::new("autoscaling", "v2", "horizontalpodautoscalers"), "d", "h");
+    let cpu = json!({"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 60}});
+    let metrics = json!({"metrics": [{"type": "Resource", "resource": cpu}]});
+    let refused = apply(&world, &v2, "you", metrics).await.unwrap_err();
+    assert!(refused.message.ends_with("autoscaling/v1: .spec.targetCPUUtilizationPercentage"), "{refused}");
+}
+
+#[tokio::test]
+async fn the_managers_of_a_removed_version_own_nothing() {
+    let world = world().await;
+    world.define().await;
+    apply(&world, &boats("v1beta1", "b"), "me", json!({"sail": "gaff"})).await.unwrap();
+    let removal = PatchBody::Json(json!([{"op": "remove", "path": "/spec/versions/1"}]));
+    world.patch(&definitions("boats.example.com"), removal).await.unwrap();
+    until("the version to be removed", async || world.read(&boats("v1beta1", "b")).await.is_err()).await;
+    let boat = apply(&world, &boats("v1", "b"), "you", json!({"sail": "square"})).await.unwrap();
+    assert_eq!(owned(&boat, "me"), Value::Null);
+}
+
+#[tokio::test]
+async fn a_client_does_not_own_what_the_server_changes_in_its_update() {
+    let world = world().await;
+    let mut set = deployment("web");
+    set["kind"] = json!("DaemonSet");
+    set["spec"].as_object_mut().unwrap().remove("replicas");
+    world.create("daemonsets", set).await.unwrap();
+    let patch = PatchBody::Merge(json!({"spec": {"template": {"spec": {"hostname": "h"}}}}));
+    let options = WriteOptions { field_manager: "you".into(), ..WriteOptions::default() };
+    let written =
+        world.registry.patch(&world.caller, &at("daemonsets", "web"), patch, &options).await.unwrap();
+    let updated: Value = serde_json::from_slice(&written.json).unwrap();
+    assert_eq!(updated["metadata"]["annotations"]["deprecated.daemonset.template.generation"], "2");
+    assert_eq!(owned(&updated, "you").get("f:metadata"), None);
+}
+
+#[tokio::test]
+async fn a_create_keeps_the_supplied_owners_of_absent_fields() {
+    let world = world().await;
+    let entry = json!({"manager": "me", "operation": "Apply", "apiVersion": "v1", "fieldsType": "FieldsV1",
+        "fieldsV1": {"f:data": {"f:absent": {}, "f:present": {}}}});
+    let object = json!({"metadata": {"name": "a", "managedFields": [entry]}, "data": {"present": "1"}});
+    let created = world.create("configmaps", object).await.unwrap();
+    assert_eq!(owned(&created, "me"), json!({"f:data": {"f:absent": {}}}));
+}
