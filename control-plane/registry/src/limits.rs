@@ -138,6 +138,10 @@ pub const DEFINITIONS_WAIT_MAX: Duration = Duration::from_secs(3);
 pub const ACCOUNT_LOOKUPS_MAX: u32 = 10;
 /// Delay between service account lookups. Upstream waits 100 to 200 ms.
 pub const ACCOUNT_LOOKUP_PAUSE: Duration = Duration::from_millis(150);
+/// How long admission remembers that a namespace was deleted, or had no LimitRange, as upstream.
+pub const RECENT_NAMESPACE_TTL: Duration = Duration::from_secs(30);
+/// Maximum namespaces that are remembered for each of these purposes, as upstream does for LimitRanges.
+pub const RECENT_NAMESPACES_MAX: usize = 10_000;
 /// Maximum pods checked when a namespace's Pod Security level is tightened, as upstream.
 pub const NAMESPACE_PODS_CHECKED_MAX: usize = 3_000;
 

@@ -194,8 +194,9 @@ impl Options {
             self.admission.can_disable(name).map_err(|why| invalid("disabledAdmissionPlugins", &why))?;
         }
         for name in &self.enabled_admission_plugins {
-            // Quotas are always enforced, although not by a plugin.
-            let why = if name != "ResourceQuota" && !self.admission.names().any(|known| known == name) {
+            // These checks always run, although not as plugins of these names.
+            let is_implied = matches!(name.as_str(), "ResourceQuota" | "NodeDeclaredFeatureValidator");
+            let why = if !is_implied && !self.admission.names().any(|known| known == name) {
                 format!("there is no admission plugin named {name:?}")
             } else if self.disabled_admission_plugins.contains(name) {
                 format!("{name} is also disabled")

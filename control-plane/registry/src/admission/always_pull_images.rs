@@ -48,16 +48,18 @@ pub(super) fn check(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
 }
 
 fn violations(old: Option<&Value>, pod: &Value) -> Vec<Violation> {
+    // The policy is immutable, so a pod that predates the plugin keeps the cached images that it can already use.
+    let mut exempt = BTreeSet::new();
+    for (list, image, path) in LISTS {
+        let cached =
+            items(old.and_then(|old| old["spec"].get(list))).filter(|item| policy(item, path) != ALWAYS);
+        exempt.extend(cached.map(|item| text(item, image)));
+    }
     let mut found = Vec::new();
     for (list, image, path) in LISTS {
-        // The policy is immutable, so a pod that predates the plugin could otherwise not be updated at all.
-        let exempt: BTreeSet<_> = items(old.and_then(|old| old["spec"].get(list)))
-            .filter(|item| policy(item, path) != ALWAYS)
-            .map(|item| (text(item, "/name"), text(item, image)))
-            .collect();
         for (index, item) in items(pod["spec"].get(list)).enumerate() {
-            let (name, image) = (text(item, "/name"), text(item, image));
-            if !image.is_empty() && policy(item, path) != ALWAYS && !exempt.contains(&(name, image)) {
+            let image = text(item, image);
+            if !image.is_empty() && policy(item, path) != ALWAYS && !exempt.contains(image) {
                 found.push(Violation { list, index, path });
             }
         }

@@ -161,7 +161,7 @@ impl AdmissionPlugin for BuiltIn {
                 namespace::deletable(request)?
             }
             Self::NamespaceLifecycle => namespace::exists(request).await?,
-            Self::LimitRanger => limit_ranger::apply(request, object)?,
+            Self::LimitRanger => limit_ranger::apply(request, object).await?,
             Self::ServiceAccount if request.operation() == Operation::Create => {
                 service_account::apply(request, object).await?
             }
@@ -169,7 +169,9 @@ impl AdmissionPlugin for BuiltIn {
             Self::AlwaysPullImages => always_pull_images::apply(request, object),
             Self::Priority => priority::apply(request, object).await?,
             Self::DefaultTolerationSeconds => tolerations::apply(request, object),
-            Self::DefaultStorageClass | Self::DefaultIngressClass => default_class::apply(request, object)?,
+            Self::DefaultStorageClass | Self::DefaultIngressClass => {
+                default_class::apply(request, object).await?
+            }
             Self::StorageObjectInUseProtection => storage_protection::apply(request, object),
             Self::RuntimeClass => runtime_class::apply(request, object).await?,
             Self::PodTopologyLabels => topology_labels::apply(request, object).await?,
@@ -183,7 +185,7 @@ impl AdmissionPlugin for BuiltIn {
 
     async fn validate(&self, request: &Request<'_>, object: &Value) -> Result<(), Status> {
         match self {
-            Self::LimitRanger => limit_ranger::check(request, object),
+            Self::LimitRanger => limit_ranger::check(request, object).await,
             Self::ServiceAccount => service_account::check(request, object).await,
             Self::NodeRestriction => restrict_node(request, object).await,
             Self::AlwaysPullImages => always_pull_images::check(request, object),

@@ -43,7 +43,7 @@ const CLASSED: [ClassDefaulting; 2] = [
 ];
 
 /// Sets the default class on a new object that has none.
-pub(super) fn apply(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
+pub(super) async fn apply(request: &Request<'_>, object: &mut Value) -> Result<(), Status> {
     if request.operation() != Operation::Create || !request.subresource().is_empty() {
         return Ok(());
     }
@@ -54,8 +54,10 @@ pub(super) fn apply(request: &Request<'_>, object: &mut Value) -> Result<(), Sta
     if classed.is_named(object) {
         return Ok(());
     }
-    let classes = request.list_cached(classed.classes.0, classed.classes.1, "");
-    let classes: Vec<Value> = classes.iter().map(|class| class.tree()).collect::<Result<_, _>>()?;
+    let Some(classes) = request.snapshot(classed.classes.0, classed.classes.1, true).await? else {
+        return Ok(());
+    };
+    let classes: Vec<Value> = classes.in_namespace("").map(|class| class.tree()).collect::<Result<_, _>>()?;
     if let Some(name) = classed.default_of(&classes) {
         set(object, &["spec", classed.field], name);
     }

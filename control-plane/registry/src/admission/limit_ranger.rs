@@ -12,13 +12,13 @@ use api::{
     quota::{Amounts, Basis, ResourceField, pod_total},
     schema::CAUSES_MAX,
 };
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
-use super::{Operation, Request};
+use super::{Operation, Request, recent::Recent};
 use crate::{
     limits::OBJECT_BYTES_MAX,
     strategy::rules::{items, text},
-    tree::{items_mut, object_at, set},
+    tree::{copy, items_mut, object_at, set},
 };
 
 /// The annotation that records which defaults were set.
@@ -50,26 +50,41 @@ fn limited(request: &Request<'_>) -> Option<LimitedKind> {
     }
 }
 
-fn ranges(request: &Request<'_>) -> Result<Vec<Value>, Status> {
-    request.list_cached("", "limitranges", request.namespace()).iter().map(|range| range.tree()).collect()
+/// The namespaces for which the cache was brought up to date, because it had no LimitRange.
+#[derive(Default)]
+struct Confirmed(Recent);
+
+async fn ranges(request: &Request<'_>) -> Result<Vec<Value>, Status> {
+    let (namespace, confirmed) = (request.namespace(), &request.server_state::<Confirmed>().0);
+    // The first LimitRange is often created immediately before the first pod.
+    if !confirmed.contains(namespace) && request.list_cached("", "limitranges", namespace).is_empty() {
+        request.catch_up().await?;
+        confirmed.insert(namespace);
+    }
+    let Some(ranges) = request.snapshot("", "limitranges", true).await? else { return Ok(Vec::new()) };
+    ranges.in_namespace(namespace).map(|range| range.tree()).collect()
 }
 
 /// Sets default requests and limits on a pod's containers.
-pub(super) fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), Status> {
+pub(super) async fn apply(request: &Request<'_>, pod: &mut Value) -> Result<(), Status> {
     if limited(request) == Some(LimitedKind::Pod) {
         let mut room = OBJECT_BYTES_MAX;
-        for range in ranges(request)? {
+        for range in ranges(request).await? {
             room = set_defaults(&range, pod, room)
                 .ok_or_else(|| request.forbid("LimitRange defaults make the pod too large"))?;
+        }
+        // A resize cannot change metadata.
+        if let Some(old) = request.old_object() {
+            copy(old, pod, &["metadata", "annotations"]);
         }
     }
     Ok(())
 }
 
 /// Checks the object against every LimitRange in its namespace.
-pub(super) fn check(request: &Request<'_>, object: &Value) -> Result<(), Status> {
+pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), Status> {
     let Some(limited) = limited(request) else { return Ok(()) };
-    for range in ranges(request)? {
+    for range in ranges(request).await? {
         let faults = match limited {
             LimitedKind::Pod => pod_faults(&range, object),
             LimitedKind::Claim => claim_faults(&range, object),
@@ -139,13 +154,27 @@ fn pod_faults(range: &Value, pod: &Value) -> Vec<String> {
                 }
             }
             kind @ "Pod" => {
-                let of = |half| pod_total(pod, half, Basis::Containers);
+                let of = |half| limited_total(pod, half);
                 faults.check(kind, limit, &of(ResourceField::Requests), &of(ResourceField::Limits));
             }
             _ => {}
         }
     }
     faults.ordered
+}
+
+/// Returns a pod's total. Of its pod-level resources, only CPU and memory replace those of the containers.
+fn limited_total(pod: &Value, half: ResourceField) -> Amounts {
+    let spec = &pod["spec"];
+    let containers =
+        json!({"spec": {"containers": spec["containers"], "initContainers": spec["initContainers"]}});
+    let mut total = pod_total(&containers, half, Basis::Containers);
+    for (name, amount) in
+        half.of(spec.get("resources")).iter().filter(|(name, _)| matches!(*name, "cpu" | "memory"))
+    {
+        total.set(name, amount);
+    }
+    total
 }
 
 fn claim_faults(range: &Value, claim: &Value) -> Vec<String> {
@@ -259,8 +288,6 @@ fn ratio_of(max: Quantity) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn range(limit: Value) -> Value {
@@ -321,6 +348,14 @@ mod tests {
                 "{limit} {resources}"
             );
         }
+    }
+
+    #[test]
+    fn pod_level_huge_pages_are_not_limited() {
+        let mut pod = pod(json!({"limits": {"cpu": "1", "hugepages-2Mi": "2Mi"}}));
+        pod["spec"]["resources"] = json!({"limits": {"cpu": "2", "hugepages-2Mi": "4Mi"}});
+        let limit = range(json!({"type": "Pod", "max": {"cpu": "1", "hugepages-2Mi": "2Mi"}}));
+        assert_eq!(pod_faults(&limit, &pod), ["maximum cpu usage per Pod is 1, but limit is 2"]);
     }
 
     #[test]

@@ -33,6 +33,7 @@ pub mod pod_security;
 mod policies;
 mod priority;
 mod protected;
+mod recent;
 mod recovery;
 mod request;
 mod reserved_addresses;
@@ -84,6 +85,9 @@ pub(crate) trait Lookup: Send + Sync {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Arc<Encoded>>, Status>;
+
+    /// Waits until this server's caches reflect all acknowledged writes.
+    async fn catch_up(&self) -> Result<(), Status>;
 
     /// Gets an object from this server's cache, which may be stale.
     fn cached(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Encoded>>;

@@ -279,6 +279,12 @@ impl<'a> Request<'a> {
         self.cluster.present(group, resource, wait).await
     }
 
+    /// Waits until this server's caches reflect all acknowledged writes. Costs a round trip to the store.
+    #[doc(hidden)]
+    pub async fn catch_up(&self) -> Result<(), Status> {
+        self.cluster.catch_up().await
+    }
+
     /// The resource that serves a kind.
     #[doc(hidden)]
     pub fn resource_of(&self, kind: &GroupVersionKind) -> Option<Arc<Resource>> {

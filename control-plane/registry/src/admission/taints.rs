@@ -15,7 +15,8 @@ pub(super) fn apply(request: &Request<'_>, node: &mut Value) {
     if !request.is("", "nodes", Operation::Create) {
         return;
     }
-    if items(node.pointer("/spec/taints")).any(|taint| text(taint, "/key") == NOT_READY) {
+    let is_ours = |taint: &Value| text(taint, "/key") == NOT_READY && text(taint, "/effect") == "NoSchedule";
+    if items(node.pointer("/spec/taints")).any(is_ours) {
         return;
     }
     set_default(node, &["spec", "taints"], json!([]));

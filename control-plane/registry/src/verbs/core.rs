@@ -162,6 +162,10 @@ impl Lookup for Core {
         }
     }
 
+    async fn catch_up(&self) -> Result<(), Status> {
+        self.storage.catch_up().await
+    }
+
     fn cached(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Encoded>> {
         self.cache_of(group, "v1", plural)?.get(namespace, name)
     }

@@ -150,7 +150,7 @@ fn enabling(name: &str) -> Options {
 
 #[test]
 fn an_enabled_plugin_must_exist_and_not_be_disabled() {
-    for name in ["AlwaysPullImages", "NodeRestriction", "ResourceQuota"] {
+    for name in ["AlwaysPullImages", "NodeRestriction", "ResourceQuota", "NodeDeclaredFeatureValidator"] {
         enabling(name).validate().unwrap();
     }
     let both = Options { disabled_admission_plugins: vec!["Priority".to_owned()], ..enabling("Priority") };
@@ -177,7 +177,9 @@ async fn always_pull_images_covers_containers_and_image_volumes() {
 #[tokio::test]
 async fn a_pod_that_predates_always_pull_images_gets_no_other_cached_image() {
     let before = world().await;
-    before.create("pods", pod("p")).await.unwrap();
+    let mut object = pod("p");
+    object["spec"]["initContainers"] = json!([{"name": "i", "image": "own:1"}]);
+    before.create("pods", object).await.unwrap();
     let world = World::start(before.kv.clone(), enabling("AlwaysPullImages"), Default::default()).await;
     world.registry.ready().await.unwrap();
     world.merge(&at("pods", "p"), json!({"metadata": {"labels": {"a": "b"}}})).await.unwrap();
@@ -187,5 +189,48 @@ async fn a_pod_that_predates_always_pull_images_gets_no_other_cached_image() {
     assert_eq!(stored["spec"]["ephemeralContainers"][0]["imagePullPolicy"], "Always");
     assert_eq!(stored["spec"]["containers"][0]["imagePullPolicy"], "IfNotPresent");
     stored["spec"]["containers"][0]["image"] = json!("private:1");
-    assert_eq!(world.update("pods", stored).await.unwrap_err().code, 422);
+    assert_eq!(world.update("pods", stored.clone()).await.unwrap_err().code, 422);
+    stored["spec"]["containers"][0]["image"] = json!("own:1");
+    world.update("pods", stored).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_new_node_is_unschedulable_even_if_it_has_another_not_ready_taint() {
+    let taints = json!([{"key": "node.kubernetes.io/not-ready", "effect": "NoExecute"}]);
+    let node = json!({"metadata": {"name": "n"}, "spec": {"taints": taints}});
+    assert_eq!(
+        world().await.create("nodes", node).await.unwrap()["spec"]["taints"][1]["effect"],
+        "NoSchedule"
+    );
+}
+
+#[tokio::test]
+async fn the_first_claim_on_a_new_server_gets_the_default_class() {
+    let first = world().await;
+    let metadata =
+        json!({"name": "fast", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}});
+    first.create("storageclasses", json!({"metadata": metadata, "provisioner": "x"})).await.unwrap();
+    let world = World::start(first.kv.clone(), Options::default(), Default::default()).await;
+    world.registry.ready().await.unwrap();
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let claim =
+        world.create("persistentvolumeclaims", json!({"metadata": {"name": "c"}, "spec": spec})).await;
+    assert_eq!(claim.unwrap()["spec"]["storageClassName"], "fast");
+}
+
+#[tokio::test]
+async fn a_resize_gets_default_limits_without_an_annotation() {
+    let world = world().await;
+    let mut object = pod("p");
+    object["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "1"}});
+    world.create("pods", object).await.unwrap();
+    let limits = json!([{"type": "Container", "default": {"cpu": "2"}}]);
+    world
+        .create("limitranges", json!({"metadata": {"name": "r"}, "spec": {"limits": limits}}))
+        .await
+        .unwrap();
+    world.get("limitranges", "r").await.unwrap();
+    let resized = world.merge(&at("pods", "p").subresource("resize"), json!({})).await.unwrap();
+    assert_eq!(resized["spec"]["containers"][0]["resources"]["limits"]["cpu"], "2");
+    assert_eq!(resized["metadata"].get("annotations"), None);
 }

@@ -413,3 +413,28 @@ async fn fenced_writes_succeed_when_the_wait_for_a_quota_spans_lease_renewals() 
         () = renewals => panic!("the writes have not finished"),
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn admission_waits_for_a_first_limit_range_and_a_deleted_namespace() {
+    let world = world().await;
+    let (server, hold) = second(&world).await;
+    let (pods, options) = (at("pods", ""), WriteOptions::default());
+    let create_while_lagging = async |name: &str| {
+        let release = async {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            hold.send_replace(Faults::default());
+        };
+        tokio::join!(server.create(&world.caller, &pods, crate::support::pod(name), &options), release).0
+    };
+    hold.send_replace(Faults { changes: true, ..Faults::default() });
+    let limits = json!([{"type": "Pod", "max": {"cpu": "1"}}]);
+    world
+        .create("limitranges", json!({"metadata": {"name": "r"}, "spec": {"limits": limits}}))
+        .await
+        .unwrap();
+    assert!(create_while_lagging("a").await.unwrap_err().message.contains("maximum cpu usage"));
+
+    hold.send_replace(Faults { changes: true, ..Faults::default() });
+    server.delete(&world.caller, &at("namespaces", "d"), json!({}), &options).await.unwrap();
+    assert!(create_while_lagging("b").await.unwrap_err().message.contains("being terminated"));
+}
