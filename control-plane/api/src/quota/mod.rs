@@ -104,6 +104,11 @@ impl Quota {
         self.hard == self.spec_hard
     }
 
+    /// Whether this quota enforces a limit on objects of `resource`, apart from [`ExtendedResources`].
+    pub fn limits(&self, resource: &GroupResource) -> bool {
+        self.hard.names().any(|name| is_limited(resource, name))
+    }
+
     /// Returns `status.used` after the write, or `None` if the write does not consume this quota. Returns an
     /// error if the write must be rejected. `extended` is a new claim's usage of [`ExtendedResources`].
     pub fn charge(&self, charge: &Charge<'_>, extended: &Amounts) -> Result<Option<Amounts>, Invalid> {

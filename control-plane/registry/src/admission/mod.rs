@@ -168,7 +168,7 @@ impl Warnings {
 pub(crate) struct Mutated {
     object: Value,
     /// Whether the request was already admitted, so the validating phase is skipped.
-    is_admitted: bool,
+    pub(crate) is_admitted: bool,
     /// Whether the object has passed its kind's validation.
     pub(crate) is_validated: bool,
     /// The parts of the object that were left unparsed; see [`is_inspected`].

@@ -366,6 +366,8 @@ impl Write<'_> {
             }
             _ => TxnExtras::default(),
         };
+        // Marking an object as terminating is part of its deletion, which no quota restricts.
+        let is_exempt = mutated.is_admitted;
         let admitted = self.admit_validating(old, mutated).await?;
         let lease = match self.row.strategy.ttl_s(&self.core.options) {
             Some(ttl_s) if !self.options.dry_run => self.core.leases.lease(&self.core.storage, ttl_s).await?,
@@ -399,8 +401,9 @@ impl Write<'_> {
                 outcome => outcome,
             }
         };
-        if self.options.dry_run
-            && self.caller.groups.iter().any(|group| group == api::identity::ADMISSION_PROBES)
+        if is_exempt
+            || self.options.dry_run
+                && self.caller.groups.iter().any(|group| group == api::identity::ADMISSION_PROBES)
         {
             return write(TxnExtras::default()).await;
         }

@@ -73,7 +73,12 @@ where
     let cache = core.cache_of("", "v1", "resourcequotas").ok_or_else(Status::no_such_resource)?;
     // A reloading cache is empty, which would look like having no quotas.
     cache.wait_filled(limits::CACHE_FILL_MAX).await?;
-    if cache.snapshot(core.storage.applied_revision()).in_namespace(namespace).next().is_none() {
+    let is_claim = charge.resource.group == DEVICES && charge.resource.resource == CLAIMS;
+    // A write that no quota limits does not wait for the others.
+    let is_limited = cache.snapshot(core.storage.applied_revision()).in_namespace(namespace).any(|quota| {
+        is_claim || quota.tree().ok().is_none_or(|quota| Quota::of(&quota).limits(charge.resource))
+    });
+    if !is_limited {
         return write(TxnExtras::default()).await;
     }
     let ledger = core.ledgers.of(namespace);
@@ -86,10 +91,7 @@ where
             // The ResourceQuotas are unchanged, so the transaction failed on one of its other conditions.
             return Ok(Outcome::SideConflict);
         }
-        let extended = match charge.resource.group == DEVICES
-            && charge.resource.resource == CLAIMS
-            && charge.old.is_none()
-        {
+        let extended = match is_claim && charge.old.is_none() {
             true => Box::pin(extended_usage(core, namespace, &quotas, charge)).await?,
             false => Amounts::default(),
         };

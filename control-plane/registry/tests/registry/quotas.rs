@@ -117,3 +117,13 @@ async fn claimed_devices_count_once_toward_their_extended_resource() {
     let refused = other.create("resourceclaims", claim("more", "false")).await.unwrap_err();
     assert!(refused.message.contains("exceeded quota"), "{refused}");
 }
+
+#[tokio::test]
+async fn unknown_usage_does_not_block_a_deletion() {
+    let world = world().await;
+    let mut object = service("a", json!({"ports": [{"port": 80}]}));
+    object["metadata"]["finalizers"] = json!(["example.com/f"]);
+    world.create("services", object).await.unwrap();
+    limit(&world, json!({"services": "1"}), json!({})).await;
+    world.delete("services", "a", json!({})).await.unwrap();
+}

@@ -438,3 +438,19 @@ async fn admission_waits_for_a_first_limit_range_and_a_deleted_namespace() {
     server.delete(&world.caller, &at("namespaces", "d"), json!({}), &options).await.unwrap();
     assert!(create_while_lagging("b").await.unwrap_err().message.contains("being terminated"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn writes_that_no_quota_limits_are_committed_concurrently() {
+    let world = world().await;
+    limit(&world, json!({"pods": "1"}), json!({"pods": "0"})).await;
+    let (server, hold) = second(&world).await;
+    let latency = Duration::from_millis(100);
+    hold.send_replace(Faults { latency: Some(latency), ..Faults::default() });
+    let (target, options, started) =
+        (at("configmaps", ""), WriteOptions::default(), tokio::time::Instant::now());
+    let object = json!({"metadata": {"generateName": "a"}});
+    try_join_all((0..10).map(|_| server.create(&world.caller, &target, object.clone(), &options)))
+        .await
+        .unwrap();
+    assert!(started.elapsed() < 5 * latency);
+}
