@@ -9,6 +9,7 @@ use prometheus_client::{
     metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
     registry::{Registry as Metered, Unit},
 };
+use prometheus_text::{Format, Kind, Page};
 use registry::{Catalog, Registry};
 
 use crate::{authn::token::usage::Usage, flow_control, limits, request::Attributes};
@@ -242,6 +243,19 @@ impl Series {
             durations.iter().for_each(|histogram| histogram.observe(took.as_secs_f64()));
         }
     }
+}
+
+/// The text of the Pod Security counters, without `# EOF`.
+pub(crate) fn pod_security(registry: &Registry) -> String {
+    let mut page = Page::new(Format::OpenMetrics);
+    for ((name, help), series) in registry.pod_security_counts() {
+        let mut family = page.family(name, Kind::Counter, help);
+        for (labels, count) in series {
+            let labels: Vec<_> = labels.iter().map(|(label, value)| (*label, value.as_str())).collect();
+            family.value(&labels, count as f64);
+        }
+    }
+    page.end().trim_end_matches("# EOF\n").to_owned()
 }
 
 /// Returns the `scope` label of a request. Each scope has its own latency objective.

@@ -133,6 +133,12 @@ impl Registry {
         Ok(())
     }
 
+    /// Returns the Pod Security counters, by metric name and description, and then by labels.
+    #[doc(hidden)]
+    pub fn pod_security_counts(&self) -> crate::pod_security::Counts {
+        crate::admission::Lookup::states(&*self.core).of_type::<crate::pod_security::Metrics>().counts()
+    }
+
     /// Switches to the Kubernetes version that [`Options::version`] currently reports, and returns it.
     /// [`bootstrap::ensure`](crate::bootstrap::ensure) creates that version's default objects.
     pub fn follow_version(&self) -> api::KubernetesVersion {

@@ -75,7 +75,7 @@ pub async fn serve(handler: &Handler, context: &Context) -> Reply {
         ["version"] => Ok(reply::json(200, &version(context.registry.catalog().version()))),
         ["flagz"] => handler.pages.flagz(context),
         ["statusz"] => handler.pages.statusz(context),
-        ["metrics"] => Ok(metrics(handler, &context.registry.catalog())),
+        ["metrics"] => Ok(metrics(handler, &context.registry)),
         ["metrics", "slis"] => Ok(health::indicators(&handler.readiness).await),
         ["metrics", component] => component_metrics(handler, component).await,
         ["api"] => aggregated::or(&handler.aggregator, context, groups::core_versions, true),
@@ -172,10 +172,11 @@ fn version(served: api::KubernetesVersion) -> serde_json::Value {
     })
 }
 
-fn metrics(handler: &Handler, catalog: &registry::Catalog) -> Response {
-    handler.metrics.retain_served(catalog);
+fn metrics(handler: &Handler, registry: &registry::Registry) -> Response {
+    handler.metrics.retain_served(&registry.catalog());
     let mut text = handler.metrics.text();
     handler.aggregator.write_metrics(&mut text);
+    text.push_str(&crate::metrics::pod_security(registry));
     for report in handler.reports.read().iter() {
         report.metrics(&mut text);
     }

@@ -98,7 +98,7 @@ impl Rounds {
 pub(crate) struct States(OnceLock<Box<(Box<dyn Any + Send + Sync>, States)>>);
 
 impl States {
-    fn of_type<T: Any + Default + Send + Sync>(&self) -> &T {
+    pub(crate) fn of_type<T: Any + Default + Send + Sync>(&self) -> &T {
         let (value, rest) = &**self.0.get_or_init(|| {
             let value: Box<dyn Any + Send + Sync> = Box::new(T::default());
             Box::new((value, Self::default()))

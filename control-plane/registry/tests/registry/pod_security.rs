@@ -78,3 +78,28 @@ async fn the_cluster_has_a_default_and_exemptions() {
     world.caller.user = "root".into();
     world.create("pods", pod("p")).await.unwrap();
 }
+
+#[tokio::test]
+async fn decisions_are_audited_and_counted() {
+    let pod_security = serde_json::from_value(json!({"exemptions": {"usernames": ["root"]}})).unwrap();
+    let mut world = with_options(Options { pod_security, ..Options::default() }).await;
+    world.populate().await;
+    for (user, level, key, value, label) in [
+        ("ann", "privileged", "enforce-policy", "privileged:latest", ("decision", "allow")),
+        ("bob", "restricted", "enforce-policy", "restricted:latest", ("decision", "deny")),
+        ("root", "restricted", "exempt", "user", ("request_operation", "create")),
+    ] {
+        set_level(&world, level).await;
+        world.caller.user = user.into();
+        let options =
+            registry::WriteOptions { audit: registry::AuditAnnotations::recorded(false), ..World::strict() };
+        _ = world.create_with("pods", pod(user), &options).await;
+        assert_eq!(options.audit.all()[&format!("pod-security.kubernetes.io/{key}")], value);
+        let counts = world.registry.pod_security_counts();
+        let mut series = counts.values().flatten();
+        assert!(
+            series.any(|(labels, count)| (labels[0].0, labels[0].1.as_str()) == label && *count == 1),
+            "{counts:?}"
+        );
+    }
+}

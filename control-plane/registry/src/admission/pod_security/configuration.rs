@@ -127,6 +127,7 @@ mod tests {
         let policy = configuration.unwrap().policy();
         let rendered = format!("{} {} {}", policy.enforce, policy.audit, policy.warn);
         assert_eq!(rendered, "baseline:v1.30 privileged:latest restricted:latest");
+        assert_eq!(read(json!({"defaults": {"warn": "", "warn-version": ""}})), read(json!({})));
         assert!(read(json!({})).unwrap().policy().is_privileged());
     }
 

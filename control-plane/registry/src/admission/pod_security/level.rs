@@ -14,6 +14,7 @@ pub(super) const PREFIX: &str = "pod-security.kubernetes.io/";
 pub enum Level {
     /// Everything is allowed.
     #[default]
+    #[serde(alias = "")]
     Privileged,
     /// Prevents known container escapes.
     Baseline,
@@ -22,7 +23,7 @@ pub enum Level {
 }
 
 impl Level {
-    fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Self::Privileged => "privileged",
             Self::Baseline => "baseline",
@@ -92,7 +93,7 @@ impl TryFrom<String> for Version {
     type Error = Invalid;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        text.parse()
+        if text.is_empty() { Ok(Self::Latest) } else { text.parse() }
     }
 }
 

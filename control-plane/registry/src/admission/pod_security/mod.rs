@@ -11,15 +11,17 @@ mod baseline;
 mod configuration;
 mod controls;
 mod level;
+mod metrics;
 mod namespace;
 mod pod;
 mod restricted;
 
-use api::{Status, pointer::Pointer as _};
+use api::{Status, pointer::Pointer as _, status::Cause};
 pub use configuration::{PodSecurityConfiguration, PodSecurityDefaults, PodSecurityExemptions};
 use controls::Verdict;
-use level::Policy;
 pub use level::{Level, Version};
+use level::{PREFIX, Policy, Standard};
+pub(crate) use metrics::{Counts, Metrics};
 use pod::Pod;
 use serde_json::Value;
 
@@ -67,22 +69,52 @@ pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), S
     };
     let is_concerned =
         if is_pod { !IGNORED.contains(&request.subresource()) } else { request.subresource().is_empty() };
-    if !is_concerned || is_exempt(request) || has_exempt_class(request, pod.spec) {
+    if !is_concerned {
         return Ok(());
     }
-    if is_pod && request.old_object().is_some_and(|old| !changes_containers(old, object)) {
+    if let Some(reason) = exemption(request) {
+        record_exemption(request, reason);
         return Ok(());
     }
-    let policy = match policy(request).await? {
-        Some(policy) => policy,
-        // The namespace was not found, so its Pod Security policy is unknown. Fail closed and reject the pod.
-        None if is_pod => {
-            return Err(Status::internal(format!("failed to lookup namespace {:?}", request.namespace())));
-        }
-        None => return Ok(()),
+    let is_minor = is_pod && request.old_object().is_some_and(|old| !changes_containers(old, object));
+    let Some((policy, faults)) = policy(request).await? else {
+        record_error(request, true, &format!("failed to lookup namespace {:?}", request.namespace()));
+        // The policy is unknown, so a pod must not get new containers.
+        let missing = super::namespace::not_found(request.namespace());
+        return if is_pod && !is_minor { Err(missing) } else { Ok(()) };
     };
+    let is_checked = |standard: Standard| standard.level != Level::Privileged;
+    if faults.is_empty() && !is_checked(policy.audit) && !is_checked(policy.warn) {
+        if !is_pod {
+            return Ok(());
+        }
+        if !is_checked(policy.enforce) {
+            record_enforcement(request, "allow", Standard::default());
+            return Ok(());
+        }
+    }
+    if is_minor {
+        return Ok(());
+    }
+    if has_exempt_class(request, pod.spec) {
+        record_exemption(request, "runtimeClass");
+        return Ok(());
+    }
+    if !faults.is_empty() {
+        let faults: Vec<String> =
+            faults.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
+        record_error(request, false, &format!("Failed to parse policy: {}", faults.join(", ")));
+    }
     let decision = Decision::of(&policy, pod, is_pod);
+    if is_pod {
+        record_enforcement(
+            request,
+            if decision.refused.is_some() { "deny" } else { "allow" },
+            policy.enforce,
+        );
+    }
     if let Some(violation) = &decision.violation {
+        metrics::count_evaluation(request, "deny", policy.audit, "audit");
         request.annotate("pod-security.kubernetes.io/audit-violations", violation);
         tracing::info!(
             target: "audit",
@@ -94,13 +126,29 @@ pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), S
         );
     }
     if let Some(warning) = decision.warning {
+        metrics::count_evaluation(request, "deny", policy.warn, "warn");
         request.warn(&warning);
     }
     decision.refused.map_or(Ok(()), |why| Err(request.forbid(&why)))
 }
 
-/// Returns the policy of the request's namespace, or `None` if the namespace does not exist.
-async fn policy(request: &Request<'_>) -> Result<Option<Policy>, Status> {
+fn record_enforcement(request: &Request<'_>, decision: &str, standard: Standard) {
+    metrics::count_evaluation(request, decision, standard, "enforce");
+    request.annotate(&format!("{PREFIX}enforce-policy"), &standard.to_string());
+}
+
+fn record_exemption(request: &Request<'_>, reason: &str) {
+    metrics::count_exemption(request);
+    request.annotate(&format!("{PREFIX}exempt"), reason);
+}
+
+fn record_error(request: &Request<'_>, is_fatal: bool, why: &str) {
+    metrics::count_error(request, is_fatal);
+    request.annotate(&format!("{PREFIX}error"), why);
+}
+
+/// Returns the policy of the request's namespace and its invalid labels, or `None` if it does not exist.
+async fn policy(request: &Request<'_>) -> Result<Option<(Policy, Vec<Cause>)>, Status> {
     let Some(namespace) = request.find("", "namespaces", "", request.namespace()).await? else {
         return Ok(None);
     };
@@ -108,13 +156,16 @@ async fn policy(request: &Request<'_>) -> Result<Option<Policy>, Status> {
         let found = namespace.labels.iter().find(|(name, _)| name == key);
         found.map(|(_, value)| value.as_str())
     };
-    Ok(Some(Policy::read(label, request.server_options().pod_security.policy()).0))
+    Ok(Some(Policy::read(label, request.server_options().pod_security.policy())))
 }
 
-fn is_exempt(request: &Request<'_>) -> bool {
+/// Returns what makes the request exempt, regardless of its pod.
+fn exemption(request: &Request<'_>) -> Option<&'static str> {
     let exemptions = &request.server_options().pod_security.exemptions;
-    exemptions.namespaces.iter().any(|name| name == request.namespace())
-        || exemptions.usernames.contains(&request.user().user)
+    if exemptions.namespaces.iter().any(|name| name == request.namespace()) {
+        return Some("namespace");
+    }
+    exemptions.usernames.contains(&request.user().user).then_some("user")
 }
 
 fn has_exempt_class(request: &Request<'_>, spec: &Value) -> bool {

@@ -1,7 +1,7 @@
 //! Validates a namespace's Pod Security labels, and warns about existing pods that violate a stricter
 //! standard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{Status, meta};
 use serde_json::Value;
@@ -12,7 +12,11 @@ use super::{
     level::{Level, PREFIX, Policy, Standard},
     pod::Pod,
 };
-use crate::{admission::Request, limits};
+use crate::{
+    admission::Request,
+    limits,
+    strategy::rules::{items, text},
+};
 
 /// Rejects a namespace with invalid labels, or warns about the effect of its labels.
 pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Status> {
@@ -64,19 +68,52 @@ fn exemption_warning(name: &str, policy: &Policy, defaults: &Policy, namespace: 
 /// Returns warnings for existing pods that violate a new standard. Checks at most
 /// `NAMESPACE_PODS_CHECKED_MAX` pods.
 async fn violations(request: &Request<'_>, namespace: &str, enforce: Standard) -> Vec<String> {
+    let (mut found, mut sample) = (ViolationsByReason::default(), Sample::default());
     let pods = request.list_cached("", "pods", namespace);
-    let mut found = ViolationsByReason::default();
-    for (at, stored) in pods.iter().take(limits::NAMESPACE_PODS_CHECKED_MAX).enumerate() {
+    let mut exempt = 0;
+    for (at, stored) in pods.iter().enumerate() {
         // Yield periodically, because checking thousands of pods is slow.
         if at % 64 == 63 {
             tokio::task::yield_now().await;
         }
+        if sample.first.len() == limits::NAMESPACE_PODS_CHECKED_MAX {
+            break;
+        }
         let Ok(tree) = stored.tree() else { continue };
-        if let Some(pod) = Pod::of("", "pods", &tree).filter(|pod| !has_exempt_class(request, pod.spec)) {
-            found.add(&stored.name, &Verdict::of(enforce, pod));
+        match Pod::of("", "pods", &tree).filter(|pod| !has_exempt_class(request, pod.spec)) {
+            Some(pod) => sample.offer(&tree, || Verdict::of(enforce, pod)),
+            None => exempt += 1,
         }
     }
-    found.warnings(namespace, enforce, pods.len())
+    for (name, verdict) in sample.verdicts() {
+        found.add(name, verdict);
+    }
+    found.warnings(namespace, enforce, pods.len() - exempt)
+}
+
+/// The verdicts on a namespace's pods. Replicas count last, so that a large workload cannot hide another.
+#[derive(Default)]
+struct Sample {
+    controllers: BTreeSet<String>,
+    /// Pods without a controller, and the first pod of each controller.
+    first: Vec<(String, Verdict)>,
+    replicas: Vec<(String, Verdict)>,
+}
+
+impl Sample {
+    fn offer(&mut self, pod: &Value, check: impl FnOnce() -> Verdict) {
+        let controller =
+            items(pod["metadata"].get("ownerReferences")).find(|owner| owner["controller"] == true);
+        let is_first = controller.is_none_or(|owner| self.controllers.insert(text(owner, "/uid").to_owned()));
+        let list = if is_first { &mut self.first } else { &mut self.replicas };
+        if list.len() < limits::NAMESPACE_PODS_CHECKED_MAX {
+            list.push((meta::name(pod).to_owned(), check()));
+        }
+    }
+
+    fn verdicts(&self) -> impl Iterator<Item = &(String, Verdict)> {
+        self.first.iter().chain(&self.replicas).take(limits::NAMESPACE_PODS_CHECKED_MAX)
+    }
 }
 
 /// Violating pods grouped by reason: the alphabetically first pod name and the count.
@@ -171,6 +208,18 @@ mod tests {
             ]
         );
         assert!(ViolationsByReason::default().warnings("d", enforce, 3).is_empty());
+    }
+
+    #[test]
+    fn a_large_workload_does_not_hide_another() {
+        let mut sample = Sample::default();
+        for name in std::iter::repeat_n("large", limits::NAMESPACE_PODS_CHECKED_MAX).chain(["small"]) {
+            let owners = json!([{"uid": name, "controller": true}]);
+            let pod = json!({"metadata": {"name": name, "ownerReferences": owners}, "spec": {}});
+            sample.offer(&pod, || Verdict::of(Standard::default(), Pod::of("", "pods", &pod).unwrap()));
+        }
+        assert_eq!(sample.verdicts().count(), limits::NAMESPACE_PODS_CHECKED_MAX);
+        assert!(sample.verdicts().any(|(name, _)| name == "small"));
     }
 
     #[test]
