@@ -342,6 +342,9 @@ fn validate_resize(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         let pointer = format!("/spec/{list}");
         for (at, (old, new)) in items(old.at(&pointer)).zip(items(new.at(&pointer))).enumerate() {
             validate_amounts(&format!("spec.{list}[{at}]"), old, new, causes);
+            if !same(old.get("resizePolicy"), new.get("resizePolicy")) {
+                causes.push(Cause::forbidden("spec", "only cpu and memory resources are mutable"));
+            }
         }
     }
 }

@@ -77,6 +77,10 @@ impl Strategy for PersistentVolume {
         }
     }
 
+    fn status_defaults(&self, object: &mut Value) {
+        set_default(object, &["status", "phase"], "Pending");
+    }
+
     fn prepare_create(&self, context: Context<'_>, object: &mut Value) {
         set(object, &["status"], json!({"phase": "Pending", "lastPhaseTransitionTime": context.now}));
     }
@@ -216,6 +220,7 @@ impl Strategy for PersistentVolumeClaim {
     }
 
     fn status_defaults(&self, object: &mut Value) {
+        set_default(object, &["status", "phase"], "Pending");
         round_up(object.pointer_mut("/status/allocatedResources"));
         round_up(object.pointer_mut("/status/capacity"));
     }

@@ -144,12 +144,31 @@ impl Strategy for VolumeAttachment {
                     "has to be specified in the context of inline volumes",
                 ));
             }
-            _ => {}
+            (true, false) => inline_volume(&object["spec"]["source"]["inlineVolumeSpec"], causes),
+            (false, true) => {}
         }
     }
 
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         immutable("spec", "/spec", old, new, causes);
+    }
+}
+
+/// Validates the spec of a volume that has no PersistentVolume, and so no claim, class or life cycle.
+fn inline_volume(spec: &Value, causes: &mut Vec<Cause>) {
+    let path = |field: &str| format!("spec.source.inlineVolumeSpec.{field}");
+    if same(spec.get("accessModes"), None) {
+        causes.push(Cause::required(path("accessModes"), ""));
+    }
+    super::claim_spec::access_modes(&path("accessModes"), spec, causes);
+    for field in ["capacity", "claimRef", "nodeAffinity", "storageClassName"] {
+        if spec.get(field).is_some() {
+            causes
+                .push(Cause::forbidden(path(field), "may not be specified in the context of inline volumes"));
+        }
+    }
+    for (field, value) in [("persistentVolumeReclaimPolicy", "Retain"), ("volumeMode", "Filesystem")] {
+        one_of(&path(field), spec.get(field), &[value], causes);
     }
 }
 

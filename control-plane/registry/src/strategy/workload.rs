@@ -89,6 +89,15 @@ impl Strategy for Workload {
         }
     }
 
+    fn status_defaults(&self, object: &mut Value) {
+        if self.kind == Kind::ReplicationController
+            && object.at("/metadata/labels").is_none()
+            && let Some(labels) = object.at("/spec/template/metadata/labels").cloned()
+        {
+            set(object, &["metadata", "labels"], labels);
+        }
+    }
+
     fn spec_fields_unused_by_status(&self) -> &'static [&'static str] {
         &["template", "volumeClaimTemplates"]
     }
@@ -178,7 +187,8 @@ impl Strategy for Workload {
         match self.kind {
             Kind::StatefulSet => stateful_set_change(old, new, causes),
             Kind::Job => job::validate_change(old, new, causes),
-            Kind::ReplicationController | Kind::ReplicaSet | Kind::Deployment | Kind::DaemonSet => {}
+            Kind::ReplicationController => non_convertible_fields(old, new, causes),
+            Kind::ReplicaSet | Kind::Deployment | Kind::DaemonSet => {}
         }
     }
 }
@@ -326,6 +336,19 @@ pub(super) fn template(kind: Kind, path: &str, template: Option<&Value>, causes:
 
 fn strategy_type(object: &Value, field: &str, words: &[&str], causes: &mut Vec<Cause>) {
     one_of(&format!("spec.{field}.type"), object.at(&format!("/spec/{field}/type")), words, causes);
+}
+
+/// Protects the fields that a removed API version could store only in a ReplicationController's annotations.
+fn non_convertible_fields(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    for (key, value) in rules::entries(old.at("/metadata/annotations")) {
+        match key.strip_prefix("non-convertible.kubernetes.io/") {
+            Some(field) if field.contains("selector") => {
+                immutable("spec.selector", "/spec/selector", old, new, causes)
+            }
+            Some(field) => causes.push(Cause::not_found(field, value)),
+            None => {}
+        }
+    }
 }
 
 fn deployment(object: &Value, causes: &mut Vec<Cause>) {

@@ -80,6 +80,7 @@ impl Facet {
             Self::Status if !row.is_custom() => {
                 conversion::to_stored(row, body);
                 row.strategy.status_defaults(body);
+                super::metadata::default_labels(row, body);
             }
             _ => decode::to_stored(row, body),
         }

@@ -366,7 +366,12 @@ async fn a_mirror_pod_has_no_ephemeral_containers() {
 #[tokio::test]
 async fn an_apply_to_a_subresource_owns_only_what_it_writes() {
     let world = world().await;
-    world.create("pods", pod("p")).await.unwrap();
+    let mut object = pod("p");
+    object["spec"]["containers"][0]["resizePolicy"] =
+        json!([{"resourceName": "cpu", "restartPolicy": "NotRequired"}]);
+    let mut object = world.create("pods", object).await.unwrap();
+    object["spec"]["containers"][0]["resizePolicy"][0]["restartPolicy"] = json!("RestartContainer");
+    assert_eq!(world.update_at(&at("pods", "p").subresource("resize"), object).await.unwrap_err().code, 422);
     let spec = json!({"hostname": "h", "ephemeralContainers": [{"name": "debug", "image": "busybox"}],
         "containers": [{"name": "c", "image": "other", "resizePolicy": [{"resourceName": "cpu", "restartPolicy": "NotRequired"}]}]});
     for (subresource, owned) in
