@@ -62,9 +62,7 @@ pub(super) async fn create_object(
     let has_version = !applied && !options.dry_run && !matches!(meta::resource_version(&object), "" | "0");
     let now = clock::now();
     metadata::clear_system_fields(&mut object);
-    if row.has_status() && !row.strategy.creates_with_status() {
-        take(&mut object, &["status"]);
-    }
+    let ignores_status = row.has_status() && !row.strategy.creates_with_status();
     let has_default_labels = metadata::default_labels(row, &mut object);
     let prefix = match meta::name(&object) {
         "" => object.at("/metadata/generateName").and_then(Value::as_str).map(str::to_owned),
@@ -92,8 +90,16 @@ pub(super) async fn create_object(
         let write = Write { target: &target, applied, ..call.write(row, &now, &admission_warnings) };
         let is_plain = !applied && draft.at("/metadata/managedFields").is_none();
         let mut apart = (is_plain && write.can_split(Operation::Create).await?).then(Unparsed::default);
+        // Mutating admission sees the submitted status, although it is neither owned nor stored.
+        let status = if ignores_status { take(&mut draft, &["status"]) } else { None };
         write.track(None, &mut draft, apart.as_mut()).await?;
+        if let Some(status) = status {
+            set(&mut draft, &["status"], status);
+        }
         let mut mutated = write.mutate(Operation::Create, None, draft).await?;
+        if ignores_status {
+            take(mutated.object_mut(), &["status"]);
+        }
         mutated.unparsed = apart.unwrap_or_default();
         if let Some(prefix) = prefix.as_ref().filter(|_| meta::name(mutated.object()).is_empty()) {
             // Admission may have changed the prefix.

@@ -1,7 +1,13 @@
 //! Mutations and rejections by the built-in admission plugins.
 
-use registry::Options;
-use serde_json::json;
+use std::sync::Arc;
+
+use api::Status;
+use registry::{
+    Options,
+    admission::{AdmissionPlugin, Request},
+};
+use serde_json::{Value, json};
 
 use crate::support::{World, at, pod, service, with_options, world};
 
@@ -233,4 +239,36 @@ async fn a_resize_gets_default_limits_without_an_annotation() {
     let resized = world.merge(&at("pods", "p").subresource("resize"), json!({})).await.unwrap();
     assert_eq!(resized["spec"]["containers"][0]["resources"]["limits"]["cpu"], "2");
     assert_eq!(resized["metadata"].get("annotations"), None);
+}
+
+/// Copies the status of a pod to an annotation.
+struct StatusReader;
+
+#[async_trait::async_trait]
+impl AdmissionPlugin for StatusReader {
+    fn name(&self) -> &str {
+        "StatusReader"
+    }
+
+    fn handles(&self, request: &Request<'_>) -> bool {
+        request.is_for("", "pods")
+    }
+
+    async fn mutate(&self, _: &Request<'_>, object: &mut Value) -> Result<(), Status> {
+        object["metadata"]["annotations"] = json!({"message": object["status"]["message"]});
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn mutating_admission_sees_the_status_that_a_create_discards() {
+    let mut options = Options::default();
+    options.admission.register(Arc::new(StatusReader)).unwrap();
+    let world = with_options(options).await;
+    world.populate().await;
+    let mut object = pod("p");
+    object["status"] = json!({"message": "a"});
+    let created = world.create("pods", object).await.unwrap();
+    assert_eq!(created["metadata"]["annotations"]["message"], "a");
+    assert!(created["status"]["message"].is_null());
 }
