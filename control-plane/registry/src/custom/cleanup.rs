@@ -50,11 +50,11 @@ pub(super) async fn run(core: &Arc<Core>, definition: &Value, row: Option<&Arc<R
             if meta::uid(old) != meta::uid(definition) {
                 return Ok(new);
             }
-            let kept: Vec<&str> = meta::finalizers(old).filter(|finalizer| *finalizer != CLEANUP).collect();
-            // Creates are rejected for as long as other finalizers hold the CRD.
-            let status = if done && kept.is_empty() { "False" } else { "True" };
+            let status = if done { "False" } else { "True" };
             condition(&mut new, TERMINATING, status, (reason, &message), &clock::now());
             if done {
+                let kept: Vec<&str> =
+                    meta::finalizers(old).filter(|finalizer| *finalizer != CLEANUP).collect();
                 set(&mut new, &["metadata", "finalizers"], json!(kept));
             }
             Ok(new)

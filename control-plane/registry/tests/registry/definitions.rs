@@ -155,7 +155,7 @@ async fn deleting_a_definition_without_served_versions_deletes_its_objects() {
 }
 
 #[tokio::test]
-async fn a_definition_that_a_finalizer_holds_stays_terminating() {
+async fn a_definition_that_a_finalizer_holds_reports_its_cleanup_but_rejects_creates() {
     let world = world().await;
     let (mut defined, target) = (definition(), definitions("boats.example.com"));
     defined["metadata"]["finalizers"] = json!(["example.com/hold"]);
@@ -163,7 +163,9 @@ async fn a_definition_that_a_finalizer_holds_stays_terminating() {
     world.registry.delete(&world.caller, &target, Value::Null, &WriteOptions::default()).await.unwrap();
     let condition = async || world.read(&target).await.unwrap()["status"]["conditions"][2].take();
     until("the cleanup", async || condition().await["reason"] == "InstanceDeletionCompleted").await;
-    assert_eq!(condition().await["status"], "True");
+    assert_eq!(condition().await["status"], "False");
+    let late = world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await;
+    assert_eq!(late.unwrap_err().code, 403);
     let row = world.registry.resource(&boats("v1", "").scope.resource).await.unwrap();
     assert_eq!(row.listed_verbs(), ["delete", "deletecollection", "get", "list", "watch"]);
 }
