@@ -64,6 +64,15 @@ impl StorageLocation {
         Self { kind, prefix, selectable, declared: HashMap::new(), declared_at: 0, definition: None }
     }
 
+    /// Removes the fields of a custom resource that its API version does not declare. Returns whether there
+    /// were any. An object with malformed metadata is pruned only in part.
+    pub(crate) fn prune(&self, object: &mut serde_json::Value) -> bool {
+        let Some(schema) = self.declared.get(object["apiVersion"].as_str().unwrap_or_default()) else {
+            return false;
+        };
+        api::schema::check(schema.table(), schema.ty, object, true).is_ok_and(|unknown| !unknown.is_empty())
+    }
+
     /// Whether the objects stored at this location contain secret data.
     pub(crate) fn is_secret(&self) -> bool {
         api::protected::is_secret(&self.kind.group, self.prefix.rsplit('/').nth(1).unwrap_or_default())

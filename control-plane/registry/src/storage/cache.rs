@@ -306,7 +306,7 @@ impl Cache {
         }
     }
 
-    /// Applies a custom resource's current defaults once for all readers. Uses the defaults of the version in
+    /// Prunes and defaults a custom resource once for all readers. Uses the current schema of the version in
     /// which the object is stored, because a field may have a different meaning in another version.
     fn complete(&self, object: Arc<Encoded>) -> Result<Arc<Encoded>, codec::Error> {
         if self.location.declared.is_empty() {
@@ -316,7 +316,9 @@ impl Cache {
         let (mut tree, unparsed) = super::split::split(&object.json.bytes(), &[]).map_err(failed)?;
         let version = tree["apiVersion"].as_str().unwrap_or_default();
         let Some(schema) = self.location.declared.get(version) else { return Ok(object) };
-        if schema::apply_defaults(schema.table(), schema.ty, &mut tree) == 0 {
+        // A later object may have been written under a schema that this server has not compiled yet.
+        let is_pruned = object.revision < self.location.declared_at && self.location.prune(&mut tree);
+        if schema::apply_defaults(schema.table(), schema.ty, &mut tree) == 0 && !is_pruned {
             return Ok(object);
         }
         // Re-encode canonically, because deletion events expect the resource version first in the metadata.

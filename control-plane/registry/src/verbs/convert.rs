@@ -61,20 +61,21 @@ impl Core {
         if object.get("apiVersion").and_then(Value::as_str) == Some(wanted) {
             return Ok(object);
         }
-        match &row.conversion {
-            Conversion::Builtin => Ok(object),
-            Conversion::Function(converter) => converter.convert(&object, wanted),
+        let converted = match &row.conversion {
+            Conversion::Builtin => object,
+            Conversion::Function(converter) => converter.convert(&object, wanted)?,
             Conversion::Rename => {
                 set(&mut object, &["apiVersion"], wanted);
-                Ok(object)
+                object
             }
             Conversion::Webhook(webhook) => {
                 let webhooks = self.webhooks()?;
                 let converted =
                     conversion_review::by_webhook(webhooks, webhook, vec![object], wanted).await?;
-                converted.into_iter().next().ok_or_else(lost)
+                converted.into_iter().next().ok_or_else(lost)?
             }
-        }
+        };
+        Ok(pruned(row, converted))
     }
 
     /// Converts cached objects to the requested API version, preserving their order.
@@ -103,7 +104,7 @@ impl Core {
                 }
                 Conversion::Builtin => conversion::to_served(row, &mut tree),
             }
-            objects[at] = encoded(&objects[at], &tree)?;
+            objects[at] = encoded(&objects[at], &pruned(row, tree))?;
         }
         Ok(objects)
     }
@@ -131,7 +132,7 @@ impl Core {
             // A single object is typically a change delivered to all watchers at once, so share the
             // conversion.
             let convert = async {
-                let mut converted = self.call_conversion_webhook(webhook, &version, &[&objects[*at]]).await?;
+                let mut converted = self.call_conversion_webhook(row, webhook, &[&objects[*at]]).await?;
                 converted.pop().ok_or_else(lost)
             };
             let converted = self.conversions.convert_once(key, convert).await?;
@@ -141,7 +142,7 @@ impl Core {
         for part in parts(&missing) {
             let requested: Vec<&Encoded> =
                 missing[part.clone()].iter().map(|(at, _)| &*objects[*at]).collect();
-            let converted = self.call_conversion_webhook(webhook, &version, &requested).await?;
+            let converted = self.call_conversion_webhook(row, webhook, &requested).await?;
             for ((at, key), object) in missing[part].iter().zip(converted) {
                 self.conversions.insert(key.clone(), Arc::clone(&object));
                 objects[*at] = object;
@@ -152,13 +153,14 @@ impl Core {
 
     async fn call_conversion_webhook(
         &self,
+        row: &Resource,
         webhook: &Value,
-        wanted: &str,
         objects: &[&Encoded],
     ) -> Result<Vec<Arc<Encoded>>, Status> {
         let trees: Result<Vec<Value>, Status> = objects.iter().map(|object| object.tree()).collect();
-        let converted = conversion_review::by_webhook(self.webhooks()?, webhook, trees?, wanted).await?;
-        objects.iter().zip(&converted).map(|(object, tree)| encoded(object, tree)).collect()
+        let converted =
+            conversion_review::by_webhook(self.webhooks()?, webhook, trees?, &row.api_version()).await?;
+        objects.iter().zip(converted).map(|(object, tree)| encoded(object, &pruned(row, tree))).collect()
     }
 
     /// Like [`Self::served`], but also extracts the selectable fields from the converted objects.
@@ -184,6 +186,14 @@ impl Core {
         let object = served.next().ok_or_else(lost)?;
         Ok(Change { revision: change.revision, object, before: served.next(), deleted: change.deleted })
     }
+}
+
+/// Removes the fields that a conversion carried into a version that does not declare them.
+fn pruned(row: &Resource, mut object: Value) -> Value {
+    if let Some(location) = &row.location {
+        location.prune(&mut object);
+    }
+    object
 }
 
 fn lost() -> Status {

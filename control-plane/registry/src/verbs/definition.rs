@@ -1,7 +1,8 @@
 //! Prevents a write from pruning fields with an outdated schema (invariant C3).
 //!
 //! Each server compiles CustomResourceDefinitions in the background, so another server may already accept a
-//! new field. Reads never prune, and need no such check.
+//! new field. The cache prunes only objects that are older than its schema, and needs no
+//! such check.
 
 use std::sync::Arc;
 

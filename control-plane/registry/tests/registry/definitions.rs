@@ -53,6 +53,36 @@ async fn the_response_to_a_write_has_the_defaults_of_the_storage_version() {
 }
 
 #[tokio::test]
+async fn a_field_that_is_removed_from_the_schema_is_pruned_on_reads() {
+    let world = world().await;
+    let (mut defined, target) = (world.define().await, boats("v1", "a"));
+    world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff", "cargo": {}}))).await.unwrap();
+    spec_fields(&mut defined, 0).as_object_mut().unwrap().remove("cargo");
+    world.merge(&definitions("boats.example.com"), json!({"spec": defined["spec"]})).await.unwrap();
+    until("the pruning", async || {
+        world.read(&target).await.is_ok_and(|read| read["spec"] == json!({"sail": "gaff", "crew": 6}))
+    })
+    .await;
+    // A strict patch does not fail because of the stored field.
+    world.merge(&target, json!({"spec": {"crew": 7}})).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_conversion_prunes_the_fields_that_its_target_version_lacks() {
+    let world = world().await;
+    let mut defined = definition();
+    spec_fields(&mut defined, 0)["mast"] = json!({"type": "string"});
+    spec_fields(&mut defined, 1)["oar"] = json!({"type": "string"});
+    world.define_as(defined).await;
+    for (written, field, read) in [("v1", "mast", "v1beta1"), ("v1beta1", "oar", "v1")] {
+        let object = json!({"metadata": {"name": field}, "spec": {"sail": "gaff", field: "balsa"}});
+        world.create_at(&boats(written, ""), object).await.unwrap();
+        let found = world.read(&boats(read, field)).await.unwrap();
+        assert_eq!(found["spec"], json!({"sail": "gaff", "crew": 6}));
+    }
+}
+
+#[tokio::test]
 async fn watches_end_when_their_definition_changes() {
     let world = world().await;
     let mut defined = world.define().await;
