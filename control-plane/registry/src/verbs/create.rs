@@ -59,7 +59,9 @@ pub(super) async fn create_object(
     }
     // A create must not set a resource version, but report that error late. Upstream checks this in the
     // storage layer, so admission errors take precedence and a dry run succeeds.
-    let has_version = !applied && !options.dry_run && !matches!(meta::resource_version(&object), "" | "0");
+    let has_version = !applied
+        && !options.dry_run
+        && meta::resource_version(&object).parse::<u64>().is_ok_and(|version| version != 0);
     let now = clock::now();
     metadata::clear_system_fields(&mut object);
     let ignores_status = row.has_status() && !row.strategy.creates_with_status();
