@@ -80,6 +80,11 @@ fn walk(mut walk: Walk<'_>, ty: TypeId, value: &mut Value) -> Result<Vec<Unknown
     super::bounds::check(value, table.is_custom()).map_err(message)?;
     let place = FieldLocation { path: Path::Root, object: "", field: None, native: !table.is_custom() };
     walk.value(ty, value, &place)?;
+    if table.is_custom() {
+        // As upstream, report the object's metadata first, and that of embedded resources last.
+        walk.unknown
+            .sort_by_key(|Unknown { path }| (!path.starts_with("metadata."), path.contains(".metadata.")));
+    }
     Ok(walk.unknown)
 }
 

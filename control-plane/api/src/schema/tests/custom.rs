@@ -33,6 +33,17 @@ fn table() -> (Table, TypeId) {
 }
 
 #[test]
+fn unknown_metadata_is_reported_first_and_embedded_metadata_last() {
+    let gvk = GroupVersionKind::new("example.com", "v1", "Boat");
+    let embedded = json!({"type": "object", "x-kubernetes-embedded-resource": true});
+    let table = Table::custom(&gvk, &json!({"type": "object", "properties": {"a": embedded}})).unwrap();
+    let mut boat = json!({"a": {"metadata": {"x": 1}}, "b": 1, "metadata": {"x": 1}});
+    let unknown = check(&table, table.kind(&gvk).unwrap(), &mut boat, true).unwrap();
+    let unknown: Vec<&str> = unknown.iter().map(|u| u.path.as_str()).collect();
+    assert_eq!(unknown, ["metadata.x", "b", "a.metadata.x"]);
+}
+
+#[test]
 fn unknown_fields_are_pruned_and_defaults_set() {
     let (table, ty) = table();
     let mut boat = json!({
@@ -81,7 +92,7 @@ fn an_object_within_an_object_keeps_its_metadata() {
         json!({"inner": {"kind": "A", "metadata": {"name": "a", "foo": 1}, "spec": {"b": 1}, "other": 1}});
     let unknown = check(&table, table.kind(&gvk).unwrap(), &mut boat, true).expect("well typed");
     let unknown: Vec<&str> = unknown.iter().map(|u| u.path.as_str()).collect();
-    assert_eq!(unknown, ["inner.metadata.foo", "inner.other", "inner.spec.b"]);
+    assert_eq!(unknown, ["inner.other", "inner.spec.b", "inner.metadata.foo"]);
     assert_eq!(boat, json!({"inner": {"kind": "A", "metadata": {"name": "a"}, "spec": {}}}));
     boat["inner"]["metadata"]["name"] = json!(1);
     let error = check(&table, table.kind(&gvk).unwrap(), &mut boat, true).expect_err("a name is a string");

@@ -221,14 +221,16 @@ fn of_type(path: &str, schema: &Value, level: Level, causes: &mut Vec<Cause>) {
             causes.push(Cause::forbidden(at, "type cannot be set to null, use nullable as an alternative"))
         }
         of if !TYPES.contains(&of) => causes.push(Cause::not_supported(at, &of.into(), &TYPES)),
-        of if of != "object" && level == Level::Root => {
-            causes.push(Cause::invalid(at, &of.into(), "must be object at the root"));
+        "object" => {}
+        of => {
+            if flag("x-kubernetes-embedded-resource") {
+                let why = "must be object if x-kubernetes-embedded-resource is true";
+                causes.push(Cause::invalid(at.clone(), &of.into(), why));
+            }
+            if level == Level::Root {
+                causes.push(Cause::invalid(at, &of.into(), "must be object at the root"));
+            }
         }
-        of if of != "object" && flag("x-kubernetes-embedded-resource") => {
-            let why = "must be object if x-kubernetes-embedded-resource is true";
-            causes.push(Cause::invalid(at, &of.into(), why));
-        }
-        _ => {}
     }
 }
 
@@ -505,6 +507,18 @@ mod tests {
         let mut causes = Vec::new();
         validate("schema", &json!({"type": "object", "properties": {"a": list}}), false, &mut causes);
         assert_eq!(causes[0].field, "schema.properties[a].not.items");
+    }
+
+    #[test]
+    fn an_embedded_root_of_another_type_breaks_two_rules() {
+        let mut causes = Vec::new();
+        of_type(
+            "",
+            &json!({"type": "array", "x-kubernetes-embedded-resource": true}),
+            Level::Root,
+            &mut causes,
+        );
+        assert_eq!(causes.len(), 2);
     }
 
     #[test]
