@@ -16,7 +16,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::protobuf::wire::Writer;
+use crate::{json::Canonical, protobuf::wire::Writer};
 
 /// Media type of the protobuf encoding. Clients up to 1.32 request a legacy media type that contains
 /// `v2@v1.0`, but responses always use this value.
@@ -171,9 +171,11 @@ fn extensions(out: &mut Writer, number: u32, value: &Value) {
     }
 }
 
-/// Encodes an `Any`, which holds YAML text. JSON is valid YAML.
+/// Encodes an `Any`, which holds YAML text. Lists and maps are in block style, as upstream.
 fn any(out: &mut Writer, value: &Value) {
-    out.text(2, &value.to_string());
+    let is_nested = value.is_array() || value.is_object();
+    let block = is_nested.then(|| serde_saphyr::to_string(&Canonical(value)).ok()).flatten();
+    out.text(2, &block.unwrap_or_else(|| value.to_string()));
 }
 
 fn texts(out: &mut Writer, number: u32, list: &Value) {

@@ -167,6 +167,14 @@ fn the_protobuf_of_version_2_is_well_formed() {
 }
 
 #[test]
+fn extensions_are_block_yaml_in_protobuf() {
+    let extension = json!([{"group": "", "kind": "On"}]);
+    let encoded = gnostic::encode(&json!({"definitions": {"a": {"x-kinds": extension}}}));
+    let text = String::from_utf8_lossy(&encoded);
+    assert!(text.contains("- group: \"\"\n  kind: \"On\"\n"), "{text}");
+}
+
+#[test]
 fn a_custom_resource_is_described_like_any_other() {
     let gvk = GroupVersionKind::new("example.com", "v1", "Boat");
     let schema = json!({"type": "object", "properties": {"spec": {"type": "object", "description": "Wanted.", "properties": {"n": {"type": "integer", "minimum": 1}, "sail": {"type": "string", "enum": ["up", "down"]}}}}});
