@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Serves aggregated discovery if the client prefers it, and otherwise calls `plain`.
-pub fn or(aggregator: &Aggregator, context: &Context, plain: fn(&Context) -> Response, core: bool) -> Reply {
+pub fn or(aggregator: &Aggregator, context: &Context, plain: fn(&Context) -> Reply, core: bool) -> Reply {
     for range in negotiate::parse_accept(&context.headers) {
         let aggregated = range.parameter("as") == "APIGroupDiscoveryList"
             && range.parameter("g") == "apidiscovery.k8s.io"
@@ -35,10 +35,10 @@ pub fn or(aggregator: &Aggregator, context: &Context, plain: fn(&Context) -> Res
                 "application/json" | "application/yaml" | "application/*" | "*/*"
             )
         {
-            return Ok(plain(context));
+            return plain(context);
         }
     }
-    Ok(plain(context))
+    plain(context)
 }
 
 fn document(

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use crate::{
     aggregation::{self, Priority},
     context::Context,
-    reply::{self, Response},
+    reply::{self, Reply},
     rest::{
         self,
         negotiate::{Encoding, Offer, negotiate},
@@ -155,29 +155,29 @@ fn api_group<'a>(group: &'a str, versions: &'a [String]) -> ApiGroup<'a> {
 }
 
 /// Serves `/api`.
-pub fn core_versions(context: &Context) -> Response {
+pub fn core_versions(context: &Context) -> Reply {
     let host = context.headers.get(http::header::HOST).and_then(|h| h.to_str().ok()).unwrap_or_default();
     let address = ServerAddress { client_cidr: "0.0.0.0/0", server_address: host };
     respond(context, &ApiVersions { kind: "APIVersions", versions: ["v1"], server_addresses: [address] })
 }
 
 /// Serves `/apis`.
-pub fn group_list(context: &Context) -> Response {
+pub fn group_list(context: &Context) -> Reply {
     let all = all_groups(&context.registry);
     let groups = all.iter().map(|(group, versions)| api_group(group, versions)).collect();
     respond(context, &ApiGroupList { kind: "APIGroupList", api_version: "v1", groups })
 }
 
 /// Serves `/apis/<group>`.
-pub fn group(context: &Context, wanted: &str) -> Result<Response, Status> {
+pub fn group(context: &Context, wanted: &str) -> Reply {
     let all = all_groups(&context.registry);
     let (group, versions) =
         all.iter().find(|(group, _)| group == wanted).ok_or_else(Status::no_such_resource)?;
-    Ok(respond(context, &ApiGroup { kind: "APIGroup", api_version: "v1", ..api_group(group, versions) }))
+    respond(context, &ApiGroup { kind: "APIGroup", api_version: "v1", ..api_group(group, versions) })
 }
 
 /// Serves `/api/v1` and `/apis/<group>/<version>`.
-pub fn resources(context: &Context, group: &str, version: &str) -> Result<Response, Status> {
+pub fn resources(context: &Context, group: &str, version: &str) -> Reply {
     let catalog = context.registry.catalog();
     let rows: Vec<_> = catalog.rows().iter().filter(|r| r.group == group && r.version == version).collect();
     let first = rows.first().ok_or_else(Status::no_such_resource)?;
@@ -187,22 +187,19 @@ pub fn resources(context: &Context, group: &str, version: &str) -> Result<Respon
         resources.sort_by(|a, b| a.name.cmp(&b.name));
     }
     let group_version = first.api_version();
-    Ok(respond(
+    respond(
         context,
         &ApiResourceList { kind: "APIResourceList", api_version: "v1", group_version, resources },
-    ))
+    )
 }
 
-/// Encodes a document as YAML if the client prefers that, and otherwise as JSON.
-fn respond(context: &Context, document: &impl Serialize) -> Response {
-    let wanted = negotiate(&context.headers, Offer::default());
-    if wanted.is_ok_and(|wanted| wanted.encoding == Encoding::Yaml)
-        && let Ok(json) = serde_json::to_vec(document)
-        && let Ok(response) = rest::encoded(200, Encoding::Yaml, &json)
-    {
-        return response;
+/// Encodes a document as YAML if the client prefers that, and as JSON in place of any other supported format.
+fn respond(context: &Context, document: &impl Serialize) -> Reply {
+    let wanted = negotiate(&context.headers, Offer { protobuf: true, ..Offer::default() })?;
+    if wanted.encoding == Encoding::Yaml {
+        return rest::encoded(200, Encoding::Yaml, &serde_json::to_vec(document).map_err(Status::internal)?);
     }
-    reply::json(200, document)
+    Ok(reply::json(200, document))
 }
 
 fn entries(row: &Resource) -> Vec<ApiResource<'_>> {

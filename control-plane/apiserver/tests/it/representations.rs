@@ -348,6 +348,7 @@ async fn discovery_is_available_as_yaml() {
     for path in ["/api", "/apis", "/apis/apps", "/apis/apps/v1"] {
         let response = client.get(path).await;
         assert!(String::from_utf8_lossy(&response.body).contains("kind: API"), "{path}");
+        assert_eq!(cluster.admin().await.with("accept", "application").get(path).await.code, 406);
     }
     let accept = "application/yaml;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
     let response = cluster.admin().await.with("accept", accept).get("/apis").await;
