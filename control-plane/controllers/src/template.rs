@@ -23,10 +23,13 @@ pub(crate) fn template_hash(template: &PodTemplateSpec, collisions: Option<i32>)
 /// container image.
 pub(crate) fn is_same(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
     let metadata = |template: &PodTemplateSpec| {
-        comparable(&PodTemplateSpec { metadata: template.metadata.clone(), spec: None })
+        let mut metadata = template.metadata.clone().unwrap_or_default();
+        // The hash may be the only label of a ReplicaSet's template.
+        metadata.labels.get_or_insert_default();
+        comparable(&PodTemplateSpec { metadata: Some(metadata), spec: None })
     };
     let by_value = |template: &PodTemplateSpec| {
-        let mut tree = comparable(template);
+        let mut tree = comparable(template)["spec"].take();
         unify_quantities(&mut tree);
         tree
     };
@@ -143,5 +146,7 @@ mod tests {
             let other = template(labels, container);
             assert_eq!(is_same(&base, &other), expected, "{other:?}");
         }
+        let hashed = template(json!({"pod-template-hash": "h"}), json!({"name": "c"}));
+        assert!(is_same(&hashed, &PodTemplateSpec { metadata: None, ..base }));
     }
 }
