@@ -79,7 +79,9 @@ fn plan_whole(observed: Observed<'_>) -> Plan {
     if paused || scaling::is_scaling(&draft.sets, draft.bounds) {
         draft.update_new_set();
         draft.scale();
-        if paused {
+        // A rollback that waits for the resumption needs its revision.
+        let annotations = deployment.metadata.annotations.as_ref();
+        if paused && revision::number(annotations, revision::ROLLBACK_TO).is_none() {
             draft.clean_up();
         }
         let status = status::count(deployment, &draft.status, &draft.sets, draft.new, draft.now);
@@ -320,5 +322,18 @@ mod tests {
         };
         assert!(actions(1).is_empty());
         assert!(matches!(&actions(0)[0], Action::Create(set) if refs::name(&**set).len() == 253));
+    }
+
+    #[test]
+    fn a_paused_deployment_keeps_its_history_for_a_pending_rollback() {
+        for (annotations, deletes) in [(json!({}), true), (json!({revision::ROLLBACK_TO: "1"}), false)] {
+            let spec = json!({"selector": {}, "template": {}, "paused": true, "replicas": 0, "revisionHistoryLimit": 0});
+            let deployment = json!({"metadata": {"annotations": annotations}, "spec": spec});
+            let deployment: Deployment = serde_json::from_value(deployment).unwrap();
+            let old = json!({"spec": {"replicas": 0, "selector": {}}});
+            let (sets, running) = (vec![serde_json::from_value(old).unwrap()], Vec::new());
+            let plan = plan(Observed { deployment: &deployment, sets, running, now: Timestamp::UNIX_EPOCH });
+            assert_eq!(plan.actions.iter().any(|action| matches!(action, Action::Delete(_))), deletes);
+        }
     }
 }
