@@ -156,6 +156,8 @@ impl<'a, O: Object, K: Child> Claimant<'a, O, K> {
         candidates: Vec<Arc<K>>,
     ) -> Result<Vec<Arc<K>>, Error> {
         let (mut children, mut is_owner_checked) = (Vec::new(), false);
+        // An object that cannot be changed must not hold up the others.
+        let mut outcome = Ok(());
         for object in candidates {
             match self.decide(&object) {
                 Decision::Keep => children.push(object),
@@ -163,13 +165,14 @@ impl<'a, O: Object, K: Child> Claimant<'a, O, K> {
                     if !std::mem::replace(&mut is_owner_checked, true) {
                         self.check_owner(client).await?;
                     }
-                    children.extend(self.link(client, &object, true).await?.map(Arc::new));
+                    let adopted = self.link(client, &object, true).await;
+                    outcome = outcome.and(adopted.map(|child| children.extend(child.map(Arc::new))));
                 }
-                Decision::Release => drop(self.link(client, &object, false).await?),
+                Decision::Release => outcome = outcome.and(self.link(client, &object, false).await.map(drop)),
                 Decision::Ignore => {}
             }
         }
-        Ok(children)
+        outcome.map(|()| children)
     }
 
     fn decide(&self, object: &K) -> Decision {

@@ -85,12 +85,11 @@ impl PodControl {
 
     /// Deletes pods, ignoring any that no longer exist.
     pub(crate) async fn delete<O: Object>(&self, owner: &O, pods: &[Arc<Pod>]) -> Result<(), Error> {
-        let key = ObjectKey::of(owner.metadata());
+        let (key, mut failure) = (ObjectKey::of(owner.metadata()), None);
         for batch in pods.chunks(limits::BATCH_WRITES) {
             let doomed: Vec<_> =
                 batch.iter().map(|p| (refs::name(&**p).to_owned(), refs::uid(&**p).to_owned())).collect();
             let outcomes = self.client.delete_many::<Pod>(refs::namespace(owner), &doomed).await?;
-            let mut failure = None;
             for (pod, outcome) in batch.iter().zip(outcomes) {
                 match outcome {
                     Ok(()) => {
@@ -109,11 +108,8 @@ impl PodControl {
                     }
                 }
             }
-            if let Some(error) = failure {
-                return Err(error);
-            }
         }
-        Ok(())
+        failure.map_or(Ok(()), Err)
     }
 }
 

@@ -11,6 +11,7 @@ mod load_balancers;
 mod namespaces;
 mod nodes;
 mod ownership;
+mod rejections;
 mod resource_claims;
 mod restores;
 pub(crate) mod restricted;

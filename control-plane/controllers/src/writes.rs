@@ -18,3 +18,12 @@ pub(crate) fn if_found<T>(outcome: Result<T, Error>) -> Result<Option<T>, Error>
         other => other.map(Some),
     }
 }
+
+/// Fails at once if the write shows that the cached object is stale. Otherwise returns the outcome, so that the
+/// caller can finish its work before it reports a failure.
+pub(crate) fn unless_stale<T>(outcome: Result<T, Error>) -> Result<Result<(), Error>, Error> {
+    match outcome {
+        Err(error) if error.is_conflict() || error.is_not_found() => Err(error),
+        other => Ok(other.map(drop)),
+    }
+}

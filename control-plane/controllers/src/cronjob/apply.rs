@@ -23,11 +23,20 @@ impl Controller {
         for job in &plan.replace {
             self.delete(cron, job).await?;
         }
-        if let Some(job) = &plan.create
-            && let Some(created) = self.create(cron, job).await?
-        {
-            self.created.note(&key, refs::revision(&created.metadata));
-            plan.status.active.get_or_insert_default().push(reference(&created));
+        let created = match &plan.create {
+            Some(job) => self.create(cron, job).await,
+            None => Ok(None),
+        };
+        match &created {
+            Ok(Some(job)) => {
+                self.created.note(&key, refs::revision(&job.metadata));
+                plan.status.active.get_or_insert_default().push(reference(job));
+            }
+            Ok(None) => {}
+            // The run stays due.
+            Err(_) => {
+                plan.status.last_schedule_time = cron.status.clone().unwrap_or_default().last_schedule_time
+            }
         }
         // Write the status after creating the Job. The Job's deterministic name makes a retry harmless,
         // whereas writing the status first could lose a run.
@@ -36,11 +45,12 @@ impl Controller {
             let written = self.client.update_status(&changed).await?;
             self.written.note(&key, refs::revision(&written.metadata));
         }
+        created?;
         // The next scheduled time retries the deletions. An error's backoff could delay that run.
         plan.recheck.map_or(trimmed.map(|()| After::Change), |delay| Ok(After::Delay(delay)))
     }
 
-    /// Creates the Job. Returns `None` if it already exists.
+    /// Creates the Job. Returns `None` if a Job of another owner has its name.
     async fn create(&self, cron: &CronJob, job: &Job) -> Result<Option<Job>, Error> {
         match self.client.create(job).await {
             Ok(created) => {
@@ -51,7 +61,11 @@ impl Controller {
                 );
                 Ok(Some(created))
             }
-            Err(error) if error.is_already_exists() => Ok(None),
+            Err(error) if error.is_already_exists() => {
+                // The cache may lack a Job from an earlier attempt, which the concurrency policy must cover.
+                let found = self.client.namespaced::<Job>(refs::namespace(job)).get(refs::name(job)).await?;
+                Ok(refs::is_controlled_by(&found.metadata, refs::uid(cron)).then_some(found))
+            }
             Err(error) => {
                 if !error.is_namespace_terminating() {
                     self.recorder.warning(

@@ -20,7 +20,7 @@ use crate::{
     history,
     podcontrol::from_template,
     pods::{number, phase, recheck},
-    writes::if_found,
+    writes::{if_found, unless_stale},
 };
 
 impl Controller {
@@ -43,16 +43,17 @@ impl Controller {
         if history.collisions > 0 {
             plan.status.collision_count = Some(history.collisions);
         }
-        if set.status.as_ref() != Some(&plan.status) {
-            self.client
-                .update_status(&DaemonSet { status: Some(plan.status.clone()), ..set.clone() })
-                .await?;
-        }
+        let written = if set.status.as_ref() == Some(&plan.status) {
+            Ok(())
+        } else {
+            let changed = DaemonSet { status: Some(plan.status.clone()), ..set.clone() };
+            unless_stale(self.client.update_status(&changed).await)?
+        };
         let backoff = self.release_ended(key, set, &mut plan);
         // A pod that cannot be deleted must not keep other nodes from getting theirs.
         let deleted = self.control.delete(set, &plan.delete).await;
         self.control.create(set, plan.create.len(), &|at| new_pod(set, &plan.create[at], &hash)).await?;
-        deleted?;
+        deleted.and(written)?;
         // Unlike a StatefulSet's limit, this one includes the old revisions that still have pods.
         let in_use = history.older.iter().filter(|revision| live.contains(history::hash(revision))).count();
         let limit = spec.revision_history_limit.map(|limit| limit.saturating_sub(number(in_use)).max(0));

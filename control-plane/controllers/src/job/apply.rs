@@ -35,8 +35,7 @@ impl Controller {
         let key = ObjectKey::of(&job.metadata);
         let scaled = self.scale(&key, job, &plan).await;
         if let Ok(made) = scaled {
-            plan.status.active =
-                Some(plan.status.active.unwrap_or(0) + crate::pods::number(made)).filter(|n| *n > 0);
+            plan.note_scaled(made);
         }
         // Write the status first: a pod's finalizer may be removed only after the pod is recorded there.
         if job.status.as_ref() != Some(&plan.status) {
@@ -51,7 +50,7 @@ impl Controller {
         self.control.delete(job, &plan.stop).await?;
         released?;
         scaled?;
-        Ok(plan.recheck.map_or(After::Change, After::Delay))
+        Ok(After::Change)
     }
 
     /// Deletes surplus pods or creates missing ones. Returns the number created.

@@ -54,6 +54,7 @@ struct Controller {
     jobs: Informer<Job>,
     pods: Informer<Pod>,
     control: PodControl,
+    queue: Queue<ObjectKey>,
     /// Status updates and finalizer removals that the caches must reflect before the next reconcile.
     written: Written,
     released: Written,
@@ -77,12 +78,14 @@ pub(crate) fn start(context: &Context, _: &Options) {
         recorder: recorder.clone(),
         expectations: Default::default(),
     };
+    let queue = Queue::default();
     let controller = Controller {
         client: context.client.clone(),
         recorder,
         jobs: context.informers.get(),
         pods: pods::follow(&context.informers),
         control,
+        queue: queue.clone(),
         written: Written::default(),
         released: Written::default(),
         failures: Mutex::default(),
@@ -90,7 +93,6 @@ pub(crate) fn start(context: &Context, _: &Options) {
     controller
         .pods
         .add_index(apply::TRACKED, |pod| apply::tracking_job(pod).iter().map(ObjectKey::to_string).collect());
-    let queue = Queue::default();
     enqueue_pods(&controller.pods, &queue, {
         let jobs = controller.jobs.clone();
         move |change| {
@@ -154,6 +156,10 @@ impl Reconcile for Controller {
         if !plan.failures.is_empty() {
             let failures = (refs::uid(&*job).to_owned(), std::mem::take(&mut plan.failures));
             self.failures.lock().insert(key.clone(), failures);
+        }
+        // The deadline also applies while writes fail.
+        if let Some(delay) = plan.recheck {
+            self.queue.add_after(key.clone(), delay);
         }
         self.apply(&job, plan).await
     }

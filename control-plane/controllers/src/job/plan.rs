@@ -62,6 +62,15 @@ impl Plan {
         self.recheck = Some(self.recheck.map_or(wait, |other| other.min(wait)));
     }
 
+    /// Updates the pod counts after the surplus pods were deleted and `created` pods were created.
+    pub(super) fn note_scaled(&mut self, created: usize) {
+        let (status, deleted) = (&mut self.status, number(self.surplus.len()));
+        let deleted_ready = number(self.surplus.iter().filter(|p| is_ready(p)).count());
+        status.active = Some(status.active.unwrap_or(0) + number(created) - deleted).filter(|n| *n > 0);
+        status.ready = status.ready.map(|ready| ready - deleted_ready);
+        status.terminating = status.terminating.map(|terminating| terminating + deleted);
+    }
+
     fn report(&mut self, kind: EventType, reason: &str, message: &str) {
         self.events.push((kind, reason.to_owned(), message.to_owned()));
     }
@@ -128,7 +137,7 @@ pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], failures: Failures, now: Timest
     plan
 }
 
-/// Sets the pod counts that will result from the plan, and selects the pods whose tracking finalizer can be
+/// Sets the pod counts as they are before the plan is applied, and selects the pods whose tracking finalizer can be
 /// removed.
 fn count(
     job: &Job,
@@ -140,13 +149,9 @@ fn count(
     let mut release = seen.settle(job, verdict.map(|v| v.success), replaceable, &mut plan.status);
     release.retain(|pod| !plan.surplus.iter().any(|other| Arc::ptr_eq(pod, other)));
     plan.release = release;
-    let leaving = plan.surplus.iter().chain(&plan.stop);
-    let leaving_ready = leaving.clone().filter(|p| is_ready(p)).count();
-    let ready = seen.active.iter().filter(|p| is_ready(p)).count();
-    let leaving = number(leaving.count());
-    plan.status.active = Some(number(seen.active.len()) - leaving).filter(|n| *n > 0);
-    plan.status.ready = Some(number(ready - leaving_ready));
-    plan.status.terminating = Some(seen.terminating + leaving);
+    plan.status.active = Some(number(seen.active.len())).filter(|n| *n > 0);
+    plan.status.ready = Some(number(seen.active.iter().filter(|p| is_ready(p)).count()));
+    plan.status.terminating = Some(seen.terminating);
 }
 
 /// Returns when the Job finished. If the condition has no time, the Job never expires.

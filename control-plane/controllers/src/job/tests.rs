@@ -94,7 +94,8 @@ fn as_many_pods_run_as_are_still_needed() {
     for (status, expect) in cases {
         assert_eq!(run(&job(spec.clone(), status.clone()), &[], 0).create.len(), expect, "{status}");
     }
-    let shrunk = run(&job(json!({"parallelism": 1, "completions": 5}), json!({})), &["R", "P", "R"], 0);
+    let mut shrunk = run(&job(json!({"parallelism": 1, "completions": 5}), json!({})), &["R", "P", "R"], 0);
+    shrunk.note_scaled(0);
     let names: Vec<_> = shrunk.surplus.iter().map(|p| client::refs::name(&**p)).collect();
     assert_eq!((names, shrunk.status.active, shrunk.status.terminating), (vec!["2", "1"], Some(1), Some(2)));
 }

@@ -19,7 +19,7 @@ use crate::{
     history, limits,
     podcontrol::error_message,
     pods::{self, Pod},
-    writes::if_found,
+    writes::{if_found, unless_stale},
 };
 
 impl Controller {
@@ -38,24 +38,50 @@ impl Controller {
         // Pods cannot be created from a revision that no longer exists.
         status.current_revision.take_if(|name| history.find(name).is_none());
         let plan = plan::plan(&known, all, refs::name(&*history.newest), clock::now());
-        self.write_status(set, &plan.status).await?;
-        // Update claim owners first, because a pod's claims may have to be deleted with it.
+        let written = unless_stale(self.write_status(set, &plan.status).await)?;
+        let applied = self.apply_pods(set, all, &plan, &history).await;
+        let label = |p: &Arc<Pod>| p.labels()?.get(history::HASH_LABEL).cloned();
+        let mut live: BTreeSet<String> = all.iter().filter_map(label).collect();
+        live.extend(plan.status.current_revision.clone());
+        history::prune(&self.client, &history, &live, spec.revision_history_limit).await?;
+        written.and(applied)
+    }
+
+    async fn apply_pods(
+        &self,
+        set: &StatefulSet,
+        all: &[Arc<Pod>],
+        plan: &plan::Plan,
+        history: &history::History,
+    ) -> Result<After, Error> {
+        // Update claim owners first, because a pod's claims may have to be deleted with it. A failure must not
+        // keep other pods from being replaced.
+        let mut outcome = Ok(());
         for pod in all {
-            self.claim_owners(set, pod).await?;
+            let mut step = self.claim_owners(set, pod).await;
+            if step.is_ok() && pods::is_terminal(pod) && plan.delete.iter().any(|p| Arc::ptr_eq(p, pod)) {
+                step = self.delete(set, pod).await;
+            }
+            outcome = outcome.and(step);
         }
-        for doomed in plan.delete.iter().filter(|pod| pods::is_terminal(pod)) {
-            self.delete(set, doomed).await?;
-        }
-        let mut after = pods::recheck(all, spec.min_ready_seconds.unwrap_or(0));
+        let mut after = pods::recheck(all, set.spec.min_ready_seconds.unwrap_or(0));
+        let mut failed_batch = None::<u32>;
         for (ordinal, revision) in &plan.create {
+            let batch = plan::batch(set, *ordinal);
+            if failed_batch.is_some_and(|failed| failed < batch) {
+                break;
+            }
             if self.has_stale_claim(set, *ordinal) {
                 after = After::Delay(limits::STALE_CLAIM_RECHECK);
                 continue;
             }
             let recorded = history.find(revision).and_then(|found| history::template(found));
-            let template = recorded.unwrap_or_else(|| spec.template.clone());
-            self.create(set, &template, *ordinal, revision).await?;
+            let template = recorded.unwrap_or_else(|| set.spec.template.clone());
+            if let Err(error) = self.create(set, &template, *ordinal, revision).await {
+                (outcome, failed_batch) = (Err(error), Some(batch));
+            }
         }
+        outcome?;
         // This comes after the creations, so that no pod is stopped while a missing one cannot be created.
         for doomed in plan.delete.iter().filter(|pod| !pods::is_terminal(pod)) {
             self.delete(set, doomed).await?;
@@ -67,10 +93,6 @@ impl Controller {
                 updated?;
             }
         }
-        let label = |p: &Arc<Pod>| p.labels()?.get(history::HASH_LABEL).cloned();
-        let mut live: BTreeSet<String> = all.iter().filter_map(label).collect();
-        live.extend(plan.status.current_revision.clone());
-        history::prune(&self.client, &history, &live, spec.revision_history_limit).await?;
         Ok(after)
     }
 

@@ -49,6 +49,12 @@ pub(super) fn is_wanted(set: &StatefulSet, pod: &str) -> bool {
     ordinal(refs::name(set), pod).is_some_and(|ordinal| range(set).contains(&ordinal))
 }
 
+/// Returns the number of the ordinal's batch. Batches double in size, and a failed creation stops only the
+/// later ones.
+pub(super) fn batch(set: &StatefulSet, ordinal: i32) -> u32 {
+    (ordinal.abs_diff(range(set).start) + 1).ilog2()
+}
+
 fn revision(pod: &Pod) -> &str {
     pod.labels().and_then(|l| l.get(history::HASH_LABEL)).map_or("", String::as_str)
 }

@@ -150,3 +150,22 @@ async fn a_new_schedule_does_not_make_up_for_its_past() {
     tokio::time::sleep(pause).await;
     assert!(cluster.api::<Job>().list().await.unwrap().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cron_job_tracks_its_due_job_although_the_cache_lacks_it() {
+    let (cluster, pause) = (Cluster::only("cronjob").await, std::time::Duration::from_secs(1));
+    let cron = cluster.add::<CronJob>("c", json!({"schedule": "@every 438000h", "jobTemplate": {}})).await;
+    tokio::time::sleep(pause).await;
+    // The controller's creation fails, and the Job appears while the watches are down.
+    cluster.controllers.reject(&["create jobs"]);
+    cluster.merge_status::<CronJob>("ns", "c", json!({"lastScheduleTime": "1970-01-01T00:00:00Z"})).await;
+    tokio::time::sleep(pause).await;
+    cluster.objects.refuse_watches(true);
+    cluster.objects.break_watches();
+    tokio::time::sleep(pause).await;
+    let metadata = json!({"name": format!("c-{}", 438_000 * 60), "namespace": "ns",
+        "ownerReferences": [client::refs::controller_reference(&cron)]});
+    cluster.create::<Job>(json!({"metadata": metadata})).await;
+    cluster.controllers.reject(&[]);
+    cluster.wait("an active Job", async |c| c.api::<CronJob>().get("c").await.unwrap().status?.active).await;
+}

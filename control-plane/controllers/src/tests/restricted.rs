@@ -27,13 +27,21 @@ pub(crate) struct Running {
     pub(crate) connect: Option<Connect>,
     shutdown: CancellationToken,
     refused: Arc<Mutex<BTreeSet<String>>>,
+    rejected: Arc<Mutex<Vec<String>>>,
 }
 
 impl Running {
     pub(crate) fn new(objects: &fake::Objects) -> Self {
         let shutdown = CancellationToken::new();
         let informers = Some(Informers::new(Arc::new(objects.clone()), shutdown.clone()));
-        Self { objects: objects.clone(), informers, connect: None, shutdown, refused: Arc::default() }
+        let (refused, rejected) = (Arc::default(), Arc::default());
+        Self { objects: objects.clone(), informers, connect: None, shutdown, refused, rejected }
+    }
+
+    /// Fails exactly these requests from now on, as a webhook would. Each has the form `delete pods NAME`. A
+    /// creation has no name.
+    pub(crate) fn reject(&self, requests: &[&str]) {
+        *self.rejected.lock() = requests.iter().map(|request| (*request).to_owned()).collect();
     }
 
     /// Starts one controller with the default options.
@@ -51,6 +59,7 @@ impl Running {
             // The supervisor grants every plugin these event permissions.
             permissions: plugin.permissions().allow(&["create", "patch"], "", &["events"]),
             refused: self.refused.clone(),
+            rejected: self.rejected.clone(),
         };
         let mut context = Context::new(Arc::new(objects), "test", self.shutdown.clone());
         context.connect.clone_from(&self.connect);
@@ -78,6 +87,7 @@ struct Restricted {
     plugin: String,
     permissions: Permissions,
     refused: Arc<Mutex<BTreeSet<String>>>,
+    rejected: Arc<Mutex<Vec<String>>>,
 }
 
 impl Restricted {
@@ -89,6 +99,9 @@ impl Restricted {
         namespace: &str,
         name: &str,
     ) -> Result<(), Status> {
+        if self.rejected.lock().contains(&format!("{verb} {resource} {name}").trim_end().to_owned()) {
+            return Err(Status::internal("rejected by the test"));
+        }
         if self.permissions.allows(verb, group, resource, namespace, name) {
             return Ok(());
         }
@@ -189,15 +202,19 @@ impl Objects for Restricted {
         writes: Vec<Write>,
         options: &WriteOptions,
     ) -> Result<Vec<Result<Bytes, Status>>, Status> {
-        for write in &writes {
-            match write {
-                Write::Create(target, _) => self.on_one("create", target)?,
-                Write::Update(target, _) => self.on_one("update", target)?,
-                Write::Patch(target, ..) => self.on_one("patch", target)?,
-                Write::Delete(target, _) => self.on_one("delete", target)?,
-            }
+        let (mut checks, mut allowed) = (Vec::new(), Vec::new());
+        for write in writes {
+            let check = match &write {
+                Write::Create(target, _) => self.on_one("create", target),
+                Write::Update(target, _) => self.on_one("update", target),
+                Write::Patch(target, ..) => self.on_one("patch", target),
+                Write::Delete(target, _) => self.on_one("delete", target),
+            };
+            allowed.extend(check.is_ok().then_some(write));
+            checks.push(check);
         }
-        self.objects.batch(writes, options).await
+        let mut outcomes = self.objects.batch(allowed, options).await?.into_iter();
+        Ok(checks.into_iter().map(|check| check.and_then(|()| outcomes.next().unwrap())).collect())
     }
 }
 
@@ -222,8 +239,13 @@ async fn every_controller_may_list_and_watch_what_it_follows() {
 async fn a_refusal_fails_the_test() {
     let running = Running::new(&fake::Objects::new());
     let (objects, refused) = (running.objects.clone(), running.refused.clone());
-    let cronjob =
-        Restricted { objects, plugin: "cronjob".into(), permissions: crate::cronjob::permissions(), refused };
+    let cronjob = Restricted {
+        objects,
+        plugin: "cronjob".into(),
+        permissions: crate::cronjob::permissions(),
+        refused,
+        rejected: Arc::default(),
+    };
     let secrets =
         Scope { resource: api::GroupVersionResource::new("", "v1", "secrets"), namespace: String::new() };
     assert!(cronjob.list(&secrets, &ListOptions::default()).await.is_err());
