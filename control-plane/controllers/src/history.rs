@@ -73,7 +73,7 @@ pub(crate) async fn sync<O: Object>(
     collisions: Option<i32>,
 ) -> Result<History, Error> {
     let (owner, mut known) = (claimant.owner, claimant.claim(client, revisions).await?);
-    known.sort_by_key(|r| (r.revision, refs::name(&**r).to_owned()));
+    known.sort_by_key(|r| (r.revision, r.metadata.creation_timestamp.clone(), refs::name(&**r).to_owned()));
     let highest = known.last().and_then(|r| r.revision).unwrap_or(0);
     let mut collisions = collisions.unwrap_or(0);
     // An upgrade can add defaults to the owner's template, but not to the opaque copy in its revision.
@@ -85,7 +85,7 @@ pub(crate) async fn sync<O: Object>(
     let newest = match index {
         Some(index) => {
             let found = known.remove(index);
-            if found.revision.unwrap_or(0) < highest {
+            if known.last().is_some_and(|other| other.revision >= found.revision) {
                 let name = refs::name(&*found).to_owned();
                 let patch = json!({"revision": highest.saturating_add(1)});
                 Arc::new(

@@ -213,3 +213,15 @@ fn db(replicas: i32, containers: Value) -> Value {
         "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": {}}],
         "template": {"metadata": {"labels": {"app": "db"}}, "spec": {"containers": containers}}})
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_newest_revision_does_not_share_its_number() {
+    let cluster = Cluster::only("statefulset").await;
+    cluster.create_db().await;
+    let first = cluster.db_after_a_second().await.update_revision.unwrap();
+    cluster.api::<StatefulSet>().merge("db", &image("two")).await.unwrap();
+    let second = cluster.db_after_a_second().await.update_revision.unwrap();
+    cluster.api::<ControllerRevision>().merge(&first, &json!({"revision": 2})).await.unwrap();
+    cluster.db_after_a_second().await;
+    assert_eq!(cluster.api::<ControllerRevision>().get(&second).await.unwrap().revision, Some(3));
+}
