@@ -115,7 +115,7 @@ pub(super) fn node_of(pod: &Pod) -> &str {
     let mut fields =
         required.iter().flat_map(|r| &r.node_selector_terms).flat_map(|t| t.match_fields.iter().flatten());
     fields
-        .find(|f| f.key == "metadata.name")
+        .find(|f| f.key == "metadata.name" && f.operator == "In")
         .and_then(|f| f.values.as_ref()?.first())
         .map_or("", String::as_str)
 }
@@ -202,6 +202,8 @@ pub(super) fn plan(
             });
         }
     }
+    // An adopted pod without a target node is left to the scheduler.
+    by_node.remove("");
     // Delete unbound pods that target deleted nodes. The pod garbage collector handles bound pods.
     let lost = by_node.into_values().flatten();
     plan.delete.extend(lost.filter(|p| pods::node_name(p).is_empty() && !refs::is_terminating(&**p)));
@@ -386,6 +388,7 @@ mod tests {
             pod("e1", "e", "new", true),
             pod("a1", "a", "new", true),
             pod("a2", "a", "new", true),
+            pod("unscheduled", "", "new", false),
         ];
         let (create, delete) = check(json!(null), &nodes, &pods);
         assert_eq!(
