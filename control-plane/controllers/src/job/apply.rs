@@ -127,7 +127,8 @@ pub(super) const TRACKED: &str = "tracked";
 
 /// Returns the Job whose tracking finalizer is on the pod.
 pub(super) fn tracking_job(pod: &Pod) -> Option<ObjectKey> {
-    let owner = refs::controller_of(&pod.metadata).filter(|o| o.kind == "Job" && tracking::is_tracked(pod));
+    let owner = refs::controller_of(&pod.metadata)
+        .filter(|o| o.kind == "Job" && o.api_version == "batch/v1" && tracking::is_tracked(pod));
     let job = owner.map(|owner| ObjectKey::new(refs::namespace(pod), &owner.name));
     job.or_else(|| job_of_orphan(pod))
 }
@@ -187,12 +188,22 @@ fn prefix(job: &str, index: i32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::prefix;
+    use super::*;
 
     #[test]
     fn long_names_keep_the_index() {
         assert_eq!(prefix("work", 7), "work-7-");
         let long = prefix(&"w".repeat(63), 100_000);
         assert!(long.len() == 58 && long.ends_with("w-100000-"));
+    }
+
+    #[test]
+    fn a_job_of_another_group_keeps_its_finalizer() {
+        for (version, is_ours) in [("batch/v1", true), ("example.com/v1", false)] {
+            let owner =
+                json!({"apiVersion": version, "kind": "Job", "name": "j", "uid": "u", "controller": true});
+            let pod = json!({"metadata": {"ownerReferences": [owner], "finalizers": [tracking::FINALIZER]}});
+            assert_eq!(tracking_job(&serde_json::from_value(pod).unwrap()).is_some(), is_ours);
+        }
     }
 }
