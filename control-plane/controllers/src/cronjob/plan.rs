@@ -20,6 +20,8 @@ use k8s_openapi::{
 const SCHEDULED_AT: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 /// The number of missed start times above which a warning is recorded. Matches upstream.
 const MISSED_MAX: i64 = 100;
+/// The shortest requeue delay, for a timer that fires just before the scheduled time.
+const RECHECK_MIN: Duration = Duration::from_millis(100);
 
 /// The actions for one reconcile of a CronJob.
 #[derive(Debug, Default)]
@@ -77,10 +79,9 @@ pub(super) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
             start(cron, jobs, &schedule, &zone, now, &mut plan);
             // An `@every` interval counts from the previous scheduled time.
             let since = last_scheduled(cron, now);
-            let next = schedule
-                .next(schedule.last(since, now).unwrap_or(since))
-                .map(|t| t.as_second() - now.as_second());
-            plan.recheck = next.map(|s| Duration::from_secs(u64::try_from(s).unwrap_or(0).max(1)));
+            let next = schedule.next(schedule.last(since, now).unwrap_or(since));
+            let wait = next.map(|at| Duration::try_from(at.duration_since(now)).unwrap_or_default());
+            plan.recheck = wait.map(|wait| wait.max(RECHECK_MIN));
         }
     }
     plan
@@ -345,6 +346,8 @@ mod tests {
         let hourly = cron(json!({"schedule": "@every 1h"}), json!({}));
         let recheck = plan(&hourly, &[], "2026-01-01T00:59:00Z".parse().unwrap()).recheck;
         assert_eq!(recheck, Some(Duration::from_secs(60)));
+        let recheck = plan(&hourly, &[], "2026-01-01T00:59:00.9Z".parse().unwrap()).recheck;
+        assert_eq!(recheck, Some(Duration::from_millis(59_100)));
     }
 
     #[test]
