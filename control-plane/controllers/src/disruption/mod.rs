@@ -210,7 +210,7 @@ impl Controller {
             let namespace = refs::namespace(&**pod);
             let (uid, size) = match group_of(&owner.api_version) {
                 _ if sizes.contains_key(&owner.uid) => continue,
-                "apps" => self.size_of(namespace, owner)?,
+                "apps" | "extensions" => self.size_of(namespace, owner)?,
                 _ => (owner.uid.clone(), self.scale_of(namespace, owner).await?),
             };
             sizes.insert(uid, size);

@@ -240,6 +240,22 @@ async fn a_disruption_budget_reports_a_pod_whose_controller_was_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_disruption_budget_follows_a_legacy_owner_reference() {
+    let cluster = Cluster::only("disruption").await;
+    let set = cluster.add::<ReplicaSet>("s", replicated(3, json!({}))).await;
+    let mut owner = client::refs::controller_reference(&set);
+    owner.api_version = "extensions/v1beta1".to_owned();
+    let metadata = json!({"name": "old", "namespace": "ns", "ownerReferences": [owner]});
+    cluster.create::<Pod>(json!({"metadata": metadata, "spec": {"containers": []}})).await;
+    cluster.add::<PodDisruptionBudget>("b", json!({"maxUnavailable": 1, "selector": {}})).await;
+    let counted = async |c: &Cluster| {
+        let status = c.api::<PodDisruptionBudget>().get("b").await.unwrap().status?;
+        status.expected_pods.filter(|pods| *pods == 3)
+    };
+    cluster.wait("the count", counted).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_disruption_that_never_happened_is_withdrawn() {
     let cluster = Cluster::start().await;
     cluster.add::<Pod>("a", json!({"containers": []})).await;
