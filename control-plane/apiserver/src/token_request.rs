@@ -3,7 +3,10 @@
 use std::sync::LazyLock;
 
 use api::{
-    GroupVersionResource, Status, identity, meta, objects::Target, pointer::items, scan::Selection,
+    GroupVersionResource, Status, identity, meta,
+    objects::Target,
+    pointer::{items, text},
+    scan::Selection,
     status::Cause,
 };
 use registry::{Registry, WriteOptions, references};
@@ -49,9 +52,15 @@ pub async fn issue(
     options: &WriteOptions,
 ) -> Result<(Value, Vec<String>), Status> {
     let (namespace, name) = (target.scope.namespace.as_str(), target.name.as_str());
-    let account = read(registry, "serviceaccounts", namespace, name, "").await?;
+    let account = read(registry, "serviceaccounts", namespace, name, "").await;
+    // A node is accountable for the audiences that it requested, not for the defaults or those set by admission.
+    if let Some(node) = requester.node()
+        && account.as_ref().err().is_none_or(|status| status.code == 404)
+    {
+        check_node(registry, authorizer, requester, node, target, &body["spec"]).await?;
+    }
+    let account = account?;
     check_account(&body, &account)?;
-    let requested = body.get("spec").cloned().unwrap_or_default();
     let is_legacy = meta::annotation(&body, identity::LEGACY_TOKEN).is_some();
     let body = if is_legacy { as_legacy(body, issuer) } else { with_defaults(body, issuer) };
     let (body, warnings) = registry.admit_token_request(&requester.caller, target, body, options).await?;
@@ -62,25 +71,13 @@ pub async fn issue(
         serviceaccount: Reference { name: name.into(), uid: meta::uid(&account).into() },
         ..Kubernetes::default()
     };
-    // A node must not learn from the error whether a Secret exists.
-    let bound =
-        spec.get("boundObjectRef").filter(|bound| requester.node().is_none() || bound["kind"] == "Pod");
-    let pod = bind(registry, &mut about, name, bound).await?;
-    if let Some(node) = requester.node() {
-        // A node is accountable for the audiences that it requested, not for those set by admission.
-        let refused =
-            refusal_of_node(registry, authorizer, requester, node, &about, pod.as_ref(), &requested).await;
-        if let Some(why) = refused {
-            let accounts = api::GroupResource { group: String::new(), resource: "serviceaccounts".into() };
-            return Err(Status::forbidden(&accounts, name, &why));
-        }
-    }
+    let is_for_pod = bind(registry, &mut about, name, spec.get("boundObjectRef")).await?;
     if is_legacy {
         return Ok((for_secret(registry, authorizer, issuer, requester, &about).await?, warnings));
     }
     let audiences = audiences(&spec, issuer);
     let now = jiff::Timestamp::now().as_second();
-    let is_extended = pod.is_some()
+    let is_extended = is_for_pod
         && ttl_s == limits::TOKEN_TTL_S_MOUNTED
         && audiences.iter().all(|audience| issuer.audiences().contains(audience));
     about.warnafter = is_extended.then_some(now + ttl_s);
@@ -225,14 +222,14 @@ async fn read(
     FIELDS.parse(json).map_or_else(|| api::json::trusted::from_str(json).map_err(Status::internal), Ok)
 }
 
-/// Resolves the bound object and records it in `about`. Returns the object if it is a pod.
+/// Resolves the bound object and records it in `about`. Returns whether it is a pod.
 async fn bind(
     registry: &Registry,
     about: &mut Kubernetes,
     account: &str,
     bound: Option<&Value>,
-) -> Result<Option<Value>, Status> {
-    let Some(bound) = bound.filter(|b| !b.is_null()) else { return Ok(None) };
+) -> Result<bool, Status> {
+    let Some(bound) = bound.filter(|b| !b.is_null()) else { return Ok(false) };
     let text = |field: &str| bound.get(field).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (kind, name, uid) = (text("kind"), text("name"), text("uid"));
     let version = text("apiVersion");
@@ -252,16 +249,13 @@ async fn bind(
     let object = read(registry, resource, namespace, &name, "0").await?;
     if !uid.is_empty() && uid != meta::uid(&object) {
         let what = api::GroupResource { group: String::new(), resource: resource.into() };
-        let why = format!(
-            "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
-        );
-        return Err(Status::conflict(&what, &name, &why));
+        return Err(Status::conflict(&what, &name, &replaced_object(&uid)));
     }
     let reference = Reference { name: name.clone(), uid: meta::uid(&object).into() };
     if resource != "pods" {
         let claim = if resource == "nodes" { &mut about.node } else { &mut about.secret };
         *claim = Some(reference);
-        return Ok(None);
+        return Ok(false);
     }
     let runs_as = object.pointer("/spec/serviceAccountName").and_then(Value::as_str).unwrap_or_default();
     if runs_as != account {
@@ -280,87 +274,128 @@ async fn bind(
         let uid = uid.unwrap_or_default();
         about.node = Some(Reference { name: node.into(), uid });
     }
-    Ok(Some(object))
+    Ok(true)
 }
 
-/// Returns the reason to deny a node's token request, if any. A node may request tokens only for its own
-/// pods, and only for audiences that they use or that it is explicitly authorized for.
-async fn refusal_of_node(
+fn replaced_object(uid: &str) -> String {
+    format!(
+        "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
+    )
+}
+
+/// Restricts a node to tokens for its own pods, and to audiences that they use or that it is explicitly
+/// authorized for.
+async fn check_node(
     registry: &Registry,
     authorizer: &Authorizer,
     requester: &Identity,
     node: &str,
-    about: &Kubernetes,
-    pod: Option<&Value>,
+    account: &Target,
     spec: &Value,
-) -> Option<String> {
-    let text = |pointer: &str| spec.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-    let Some(pod) = pod else { return Some("node requested token not bound to a pod".into()) };
-    if text("/boundObjectRef/uid").is_empty() {
-        return Some("node requested token with a pod binding without a uid".into());
+) -> Result<(), Status> {
+    let accounts = api::GroupResource { group: String::new(), resource: "serviceaccounts".into() };
+    let forbid = |why: &str| Status::forbidden(&accounts, &account.name, why);
+    let bound = &spec["boundObjectRef"];
+    let (name, uid) = (text(bound, "/name"), text(bound, "/uid"));
+    if bound["kind"] != "Pod" || name.is_empty() {
+        return Err(forbid("node requested token not bound to a pod"));
     }
-    if about.node.as_ref().is_none_or(|runs_on| runs_on.name != node) {
-        return Some("node requested token bound to a pod scheduled on a different node".into());
+    if uid.is_empty() {
+        return Err(forbid("node requested token with a pod binding without a uid"));
+    }
+    let pod = read(registry, "pods", &account.scope.namespace, name, "0").await?;
+    if uid != meta::uid(&pod) {
+        return Err(forbid(&replaced_object(uid)));
+    }
+    if text(&pod, "/spec/nodeName") != node {
+        return Err(forbid("node requested token bound to a pod scheduled on a different node"));
     }
     if spec.pointer("/audiences/1").is_some() {
-        return Some("node may only request 0 or 1 audiences".into());
+        return Err(forbid("node may only request 0 or 1 audiences"));
     }
-    let audience = text("/audiences/0");
-    if uses_audience(registry, pod, audience) {
-        return None;
+    let audience = text(spec, "/audiences/0");
+    let failed = |why: String| forbid(&format!("error validating audience {audience:?}: {why}"));
+    if uses_audience(registry, &pod, audience).map_err(failed)? {
+        return Ok(());
     }
     let permission = Attributes {
         verb: "request-serviceaccounts-token-audience".into(),
         version: "v1".into(),
         resource: audience.into(),
-        namespace: about.namespace.clone(),
-        name: about.serviceaccount.name.clone(),
+        namespace: account.scope.namespace.clone(),
+        name: account.name.clone(),
         ..Attributes::default()
     };
     if authorizer.authorize(requester, &permission).await.is_allowed() {
-        return None;
+        return Ok(());
     }
-    Some(format!(
+    Err(forbid(&format!(
         "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this audience",
         requester.caller.user
-    ))
+    )))
 }
 
 /// Whether a volume of the pod needs a token for the audience, through a projection or a CSI driver's
-/// `tokenRequests`.
-fn uses_audience(registry: &Registry, pod: &Value, audience: &str) -> bool {
-    let is_for =
-        |token: &Value| token.get("audience").and_then(Value::as_str).unwrap_or_default() == audience;
-    items(pod, "/spec/volumes").any(|volume| {
-        items(volume, "/projected/sources").any(|source| {
-            source.get("serviceAccountToken").is_some_and(|token| !token.is_null() && is_for(token))
-        }) || driver_of(registry, pod, volume)
-            .and_then(|driver| cached_object(registry, "storage.k8s.io", "csidrivers", "", &driver))
-            .is_some_and(|driver| items(&driver, "/spec/tokenRequests").any(is_for))
-    })
+/// `tokenRequests`. Fails if the answer depends on a missing object.
+fn uses_audience(registry: &Registry, pod: &Value, audience: &str) -> Result<bool, String> {
+    let is_for = |token: &Value| token.is_object() && text(token, "/audience") == audience;
+    let is_used_by = |volume: &Value| -> Result<bool, String> {
+        if items(volume, "/projected/sources").any(|source| is_for(&source["serviceAccountToken"])) {
+            return Ok(true);
+        }
+        let Some(driver) = driver_of(registry, pod, volume)? else { return Ok(false) };
+        let driver = cached_object(registry, "storage.k8s.io", "csidriver", "", &driver)?;
+        let is_requested = items(&driver, "/spec/tokenRequests").any(is_for);
+        Ok(is_requested)
+    };
+    let mut outcome = Ok(false);
+    for volume in items(pod, "/spec/volumes") {
+        match is_used_by(volume) {
+            Ok(true) => return Ok(true),
+            Ok(false) => {}
+            Err(why) => outcome = outcome.and(Err(why)),
+        }
+    }
+    outcome
 }
 
+/// The in-tree volume types that a kubelet mounts through a CSI driver, and those drivers.
+const MIGRATED_VOLUMES: [(&str, &str); 7] = [
+    ("awsElasticBlockStore", "ebs.csi.aws.com"),
+    ("azureDisk", "disk.csi.azure.com"),
+    ("azureFile", "file.csi.azure.com"),
+    ("cinder", "cinder.csi.openstack.org"),
+    ("gcePersistentDisk", "pd.csi.storage.gke.io"),
+    ("portworxVolume", "pxd.portworx.com"),
+    ("vsphereVolume", "csi.vsphere.vmware.com"),
+];
+
 /// Returns the CSI driver of a volume, inline or through its claim.
-fn driver_of(registry: &Registry, pod: &Value, volume: &Value) -> Option<String> {
-    let text = |of: &Value, pointer: &str| of.pointer(pointer).and_then(Value::as_str).map(str::to_owned);
-    if let Some(driver) = text(volume, "/csi/driver") {
-        return Some(driver);
-    }
-    let claim = text(volume, "/persistentVolumeClaim/claimName")
-        .or_else(|| references::ephemeral_claim(pod, volume))?;
-    let claim = cached_object(registry, "", "persistentvolumeclaims", meta::namespace(pod), &claim)?;
-    let volume = cached_object(registry, "", "persistentvolumes", "", &text(&claim, "/spec/volumeName")?)?;
-    text(&volume, "/spec/csi/driver")
+fn driver_of(registry: &Registry, pod: &Value, volume: &Value) -> Result<Option<String>, String> {
+    let of_source = |source: &Value| {
+        let migrated = MIGRATED_VOLUMES.iter().find(|(field, _)| source[*field].is_object());
+        source["csi"]["driver"].as_str().or(migrated.map(|(_, driver)| *driver)).map(str::to_owned)
+    };
+    let claim = volume["persistentVolumeClaim"]["claimName"].as_str().map(str::to_owned);
+    let Some(claim) = claim.or_else(|| references::ephemeral_claim(pod, volume)) else {
+        return Ok(of_source(volume));
+    };
+    let claim = cached_object(registry, "", "persistentvolumeclaim", meta::namespace(pod), &claim)?;
+    let volume = cached_object(registry, "", "persistentvolume", "", text(&claim, "/spec/volumeName"))?;
+    Ok(of_source(&volume["spec"]))
 }
 
 /// Reads an object from the watch cache.
 fn cached_object(
     registry: &Registry,
     group: &str,
-    resource: &str,
+    singular: &str,
     namespace: &str,
     name: &str,
-) -> Option<Value> {
-    let cached = registry.cached(&GroupVersionResource::new(group, "v1", resource))?;
-    api::json::trusted::from_slice(&cached.get(namespace, name)?.json.bytes()).ok()
+) -> Result<Value, String> {
+    let cached = registry.cached(&GroupVersionResource::new(group, "v1", &format!("{singular}s")));
+    let found =
+        cached.and_then(|all| api::json::trusted::from_slice(&all.get(namespace, name)?.json.bytes()).ok());
+    let dot = if group.is_empty() { "" } else { "." };
+    found.ok_or_else(|| format!("{singular}{dot}{group} {name:?} not found"))
 }

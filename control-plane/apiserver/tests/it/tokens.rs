@@ -78,6 +78,31 @@ async fn a_role_can_allow_a_node_the_default_audience_but_no_other_binding() {
 }
 
 #[tokio::test]
+async fn a_node_gets_the_audience_of_a_volume_driver_or_the_reason_why_not() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    admin.create(ACCOUNTS, &named("ServiceAccount", "default")).await;
+    let mut pod = named("Pod", "p");
+    pod["spec"] = json!({"nodeName": "n1", "containers": [{"name": "c", "image": "i"}],
+        "volumes": [{"name": "v", "azureFile": {"secretName": "s", "shareName": "s"}}]});
+    let uid = admin.create("/api/v1/namespaces/default/pods", &pod).await["metadata"]["uid"].take();
+    let mut request = bound_to("v1", "Pod", "p");
+    request["spec"]["audiences"] = json!(["storage"]);
+    let mut node = cluster.as_user("system:node:n1", &["system:nodes"]).await;
+    for (uid, why) in [
+        (json!("other"), "does not match the UID in record"),
+        (uid, r#"csidriver.storage.k8s.io "file.csi.azure.com" not found"#),
+    ] {
+        request["spec"]["boundObjectRef"]["uid"] = uid;
+        wait_for(why, async || node.post(TOKEN, &request).await.message().contains(why)).await;
+        assert_eq!(node.post(TOKEN, &request).await.code, 403, "{why}");
+    }
+    let driver = json!({"metadata": {"name": "file.csi.azure.com"}, "spec": {"tokenRequests": [{"audience": "storage"}]}});
+    admin.create("/apis/storage.k8s.io/v1/csidrivers", &driver).await;
+    wait_for("the driver", async || node.post(TOKEN, &request).await.code == 201).await;
+}
+
+#[tokio::test]
 async fn the_documents_of_the_issuer_can_be_cached() {
     let cluster = Cluster::start().await;
     for (path, media) in [
