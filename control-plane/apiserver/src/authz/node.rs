@@ -26,7 +26,7 @@ pub(super) fn authorize(registry: &Registry, graph: &Graph, name: &str, what: &A
         return if opens_tunnel { allow() } else { refuse("") };
     }
     match (what.group.as_str(), what.resource.as_str()) {
-        ("", "nodes") => own_node(name, what),
+        ("", "nodes") => own_node(registry, name, what),
         ("", "pods") => own_pods(registry, name, what),
         ("", "configmaps") if reads_node_settings(what) => allow(),
         ("", "secrets" | "configmaps") => authorize_referenced(registry, graph, name, what),
@@ -106,13 +106,19 @@ fn reads_node_settings(what: &Attributes) -> bool {
     what.is_read_only() && rows.iter().any(|row| what.namespace == row.namespace && what.name == row.name)
 }
 
-fn own_node(name: &str, what: &Attributes) -> Decision {
+fn own_node(registry: &Registry, name: &str, what: &Attributes) -> Decision {
+    let is_missing = || {
+        let nodes = registry.cached(&GroupVersionResource::new("", "v1", "nodes"));
+        !what.name.is_empty() && nodes.is_some_and(|nodes| nodes.get("", &what.name).is_none())
+    };
     if what.is_read_only() && what.subresource.is_empty() {
         return allow();
     }
     match (what.verb.as_str(), what.subresource.as_str()) {
         ("create", "") if what.name.is_empty() || what.name == name => allow(),
         ("update" | "patch", "" | "status") if what.name == name => allow(),
+        // The request gets 404. If the Node is created in the meantime, NodeRestriction rejects the write.
+        ("update" | "patch", "status") if is_missing() => allow(),
         _ => refuse(format!("node {name:?} is not allowed to {} node {:?}", what.verb, what.name)),
     }
 }

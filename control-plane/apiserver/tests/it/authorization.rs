@@ -27,6 +27,8 @@ async fn node_may(admin: &mut Client, verb: &str, resource: &str, key: &str) -> 
 async fn a_node_is_authorized_for_exactly_the_verbs_that_it_needs() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
+    admin.create("/api/v1/nodes", &named("Node", "n2")).await;
+    wait_for("the node", async || !node_may(&mut admin, "patch", "nodes/status", "n2").await).await;
     for (resource, key, expected) in [
         ("nodes", "n1", "get list watch create update patch"),
         ("nodes", "n2", "get list watch"),

@@ -373,6 +373,7 @@ async fn a_node_reaches_only_what_its_pods_refer_to() {
     assert_eq!(n2.merge(&format!("{pods}/p/status"), status).await.code, 403);
     let patched = n1.merge(&format!("{pods}/p/status"), status).await;
     assert_eq!(patched.code, 200, "{:?}", patched.body);
+    assert_eq!(n1.merge("/api/v1/nodes/absent/status", "{}").await.code, 404);
     assert_eq!(n1.merge("/api/v1/nodes/n2/status", "{}").await.code, 403);
 
     let requests = "/apis/certificates.k8s.io/v1/namespaces/default/podcertificaterequests";
