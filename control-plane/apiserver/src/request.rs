@@ -33,7 +33,7 @@ pub struct Attributes {
     pub name: String,
     /// The request path, without the point-in-time prefix of a historical read.
     pub path: String,
-    /// The percent-encoded path after the subresource. Only used by `proxy`.
+    /// The percent-encoded path after the subresource. Only `proxy` and extension servers serve one.
     pub rest: String,
     /// The field selector of a list, watch or deletecollection request.
     pub field_selector: String,
@@ -263,9 +263,9 @@ fn locate(found: &mut Attributes, segments: &[String], raw: &[&str], query: &Que
     found.resource = parts[0].clone();
     found.name = parts.get(1).cloned().unwrap_or_default();
     found.subresource = parts.get(2).cloned().unwrap_or_default();
-    if found.subresource == "proxy" {
-        found.rest = raw[3..].join("/");
-    } else if parts.len() > 3 {
+    found.rest = raw.get(3..).unwrap_or_default().join("/");
+    // Only a proxied path may have segments that were not checked.
+    if found.subresource != "proxy" && parts.len() < raw.len() {
         return Err(BadPath);
     }
     if watch_prefix && !found.subresource.is_empty() {
@@ -487,7 +487,8 @@ mod tests {
             "/api/v1/namespaces/%2e%2e/pods",
             "/api/v1/namespaces/a%2fb/pods",
             "/api/v1/namespaces/../pods",
-            "/api/v1/namespaces/a/pods/x/log/y",
+            "/api/v1/namespaces/a/pods/x/log/..",
+            "/api/v1/namespaces/a/status/x/proxy/..",
             "/api/v1/watch",
             "/api/v1/watch/namespaces/a/pods/x/exec",
             "/api/v1/watch/nodes/n/proxy/exec",

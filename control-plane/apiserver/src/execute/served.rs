@@ -72,7 +72,8 @@ fn exists(row: &Resource, what: &Attributes) -> bool {
     let in_scope = row.namespaced || what.namespace.is_empty() || namespace_object;
     let everywhere = row.namespaced && what.namespace.is_empty();
     let needs_namespace = !matches!(what.verb.as_str(), "list" | "watch");
-    known && in_scope && !(everywhere && needs_namespace)
+    let is_complete = what.rest.is_empty() || what.subresource == "proxy";
+    known && is_complete && in_scope && !(everywhere && needs_namespace)
 }
 
 fn serves(row: &Resource, what: &Attributes) -> bool {

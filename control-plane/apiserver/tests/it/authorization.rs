@@ -352,3 +352,11 @@ async fn an_update_needs_the_create_verb_only_when_it_creates() {
         assert_eq!(bob.put("/api/v1/namespaces/default/endpoints/a", &body).await.code, code, "{uid}");
     }
 }
+
+#[tokio::test]
+async fn a_path_below_a_subresource_is_authorized_before_it_is_routed() {
+    let cluster = Cluster::start().await;
+    let path = "/api/v1/namespaces/default/status/more";
+    assert_eq!(cluster.admin().await.get(path).await.code, 404);
+    assert_eq!(cluster.as_user("kim", &[]).await.get(path).await.code, 403);
+}
