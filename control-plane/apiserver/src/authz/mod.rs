@@ -201,6 +201,11 @@ impl Authorizer {
         self.chain.load().0.iter().all(|step| matches!(step, Step::Node | Step::Rbac))
     }
 
+    /// Whether the chain includes RBAC, whose default roles open the health and version endpoints to all users.
+    pub(crate) fn has_rbac(&self) -> bool {
+        self.chain.load().0.iter().any(|step| matches!(step, Step::Rbac))
+    }
+
     /// Whether the RBAC policy may be stale because a watch was lost.
     pub(crate) fn is_behind(&self) -> bool {
         *self.behind.borrow() > 0

@@ -212,6 +212,9 @@ impl Executor {
             let deadline = if query.is_some() { deadline::after_queue(what, deadline) } else { deadline };
             let authorization = async {
                 if is_public {
+                    if !requester.is_anonymous() && !authorizer.has_rbac() {
+                        Box::pin(authorizer.require(requester, what)).await?;
+                    }
                     return Ok((Route::Path { past: None, is_current: true }, None));
                 }
                 let decision =

@@ -233,3 +233,16 @@ async fn a_webhook_without_match_conditions_receives_paths_and_selectors() {
     kim.create("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await;
     assert_eq!(requests.lock().pop().unwrap().pointer(label), Some(&labels));
 }
+
+#[tokio::test]
+async fn without_rbac_the_authorizers_decide_on_a_users_health_check() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthorizationConfiguration",
+        "authorizers": [{"type": "AlwaysDeny", "name": "deny"}]});
+    std::fs::write(dir.path().join("authorization"), file.to_string()).unwrap();
+    let mut options = Options::default();
+    options.authorization_config = Some(dir.path().join("authorization"));
+    let cluster = Cluster::start_with(options, Default::default()).await;
+    assert_eq!(cluster.as_user("kim", &[]).await.get("/livez").await.code, 403);
+    assert_eq!(cluster.without_certificate().await.get("/livez").await.code, 200);
+}
