@@ -205,6 +205,11 @@ impl Authenticator {
         self.others.store(Arc::new(issuers));
     }
 
+    /// Whether the authentication configuration closes `path` to anonymous requests.
+    pub(crate) fn refuses_anonymous(&self, path: &str) -> bool {
+        self.others.load().refuses_anonymous(path)
+    }
+
     /// Returns the first external issuer that accepts `audience`.
     pub fn provider(&self, audience: &str) -> Option<jwt::Provider> {
         self.others.load().provider(audience)

@@ -197,7 +197,7 @@ impl Executor {
         let class = flow_control.classify(requester, what);
         let (is_public, is_long) = (request::is_open_to_all(what), what.is_long_running());
         let stages = async {
-            if requester.is_anonymous() && !is_public && !request::is_issuer_discovery(what) {
+            if requester.is_anonymous() && !self.is_open_to_anonymous(what) {
                 return Err(unauthorized());
             }
             let allotted =
@@ -340,6 +340,11 @@ impl Executor {
         }
         let row = served::find(&registry, what).await?;
         Ok((Route::Resource(Authorized { executor: self, request, registry, row, audit }), permit))
+    }
+
+    fn is_open_to_anonymous(&self, what: &Attributes) -> bool {
+        (request::is_open_to_all(what) || request::is_issuer_discovery(what))
+            && !self.authenticator.refuses_anonymous(&what.path)
     }
 
     /// Reads from the store. A REST read is retried while the store is unavailable. A gRPC read fails at

@@ -246,3 +246,20 @@ async fn without_rbac_the_authorizers_decide_on_a_users_health_check() {
     assert_eq!(cluster.as_user("kim", &[]).await.get("/livez").await.code, 403);
     assert_eq!(cluster.without_certificate().await.get("/livez").await.code, 200);
 }
+
+#[tokio::test]
+async fn the_authentication_configuration_limits_anonymous_requests() {
+    let dir = tempfile::tempdir().unwrap();
+    let conditions = json!({"enabled": true, "conditions": [{"path": "/livez"}]});
+    for (anonymous, livez) in [(conditions, 200), (json!({"enabled": false}), 401)] {
+        let file = json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration",
+            "anonymous": anonymous});
+        std::fs::write(dir.path().join("authentication"), file.to_string()).unwrap();
+        let mut options = Options::default();
+        options.authentication_config = Some(dir.path().join("authentication"));
+        let cluster = Cluster::start_with(options, Default::default()).await;
+        let mut client = cluster.without_certificate().await;
+        assert_eq!(client.get("/livez").await.code, livez);
+        assert_eq!(client.get("/version").await.code, 401);
+    }
+}

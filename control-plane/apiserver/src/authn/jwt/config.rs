@@ -135,8 +135,15 @@ pub struct Extra {
     pub value_expression: String,
 }
 
+/// A validated configuration.
+pub struct Validated {
+    pub issuers: Vec<(Issuer, Mapping)>,
+    /// The only paths that accept anonymous requests, if the file lists them.
+    pub anonymous_paths: Option<Vec<String>>,
+}
+
 /// Parses and validates a configuration.
-pub fn read(text: &str, own: &[String]) -> Result<Vec<(Issuer, Mapping)>, ConfigError> {
+pub fn read(text: &str, own: &[String]) -> Result<Validated, ConfigError> {
     let read: Configuration =
         api::yaml::from_str(text).map_err(|why| ConfigError::Format(why.to_string()))?;
     let versions = ["v1", "v1beta1", "v1alpha1"].map(|version| format!("apiserver.config.k8s.io/{version}"));
@@ -177,16 +184,26 @@ pub fn read(text: &str, own: &[String]) -> Result<Vec<(Issuer, Mapping)>, Config
         );
         issuers.push((one.issuer, mapping));
     }
-    if faults.is_empty() { Ok(issuers) } else { Err(ConfigError::Fields(faults)) }
+    let anonymous_paths =
+        read.anonymous.map(|anonymous| anonymous.conditions.into_iter().map(|one| one.path).collect());
+    if faults.is_empty() {
+        Ok(Validated { issuers, anonymous_paths })
+    } else {
+        Err(ConfigError::Fields(faults))
+    }
 }
 
-/// Anonymous access is fixed to the health, version and issuer discovery endpoints. Rejects a configuration
-/// that disables or extends it.
+/// Anonymous access is limited to the health, version and issuer discovery endpoints. Rejects a configuration
+/// that extends it.
 fn check_anonymous(anonymous: &Anonymous, faults: &mut Vec<Cause>) {
-    const WHY: &str = "requests without credentials reach /livez, /readyz, /healthz, /version and, if \
-                       authorized, service account issuer discovery, which cannot be changed";
-    if !anonymous.enabled {
-        faults.push(Cause::invalid("anonymous.enabled", &json!(false), WHY));
+    const WHY: &str = "requests without credentials can reach only /livez, /readyz, /healthz, /version and, if \
+                       authorized, service account issuer discovery";
+    if !anonymous.enabled && !anonymous.conditions.is_empty() {
+        faults.push(Cause::invalid(
+            "anonymous.enabled",
+            &json!(false),
+            "must be true if conditions are listed",
+        ));
     }
     if anonymous.enabled && anonymous.conditions.is_empty() {
         faults.push(Cause::required("anonymous.conditions", WHY));

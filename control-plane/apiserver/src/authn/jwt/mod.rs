@@ -45,9 +45,12 @@ pub struct Provider {
     pub http: http_client::Client,
 }
 
-/// All configured JWT issuers. Cheap to clone.
+/// All configured JWT issuers, and the limits on anonymous requests from the same file. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Issuers(Arc<[Issuer]>);
+pub struct Issuers {
+    all: Arc<[Issuer]>,
+    anonymous_paths: Option<Arc<[String]>>,
+}
 
 impl Issuers {
     /// Loads a configuration file. `own` lists the service account issuers, which the file must not include.
@@ -57,27 +60,34 @@ impl Issuers {
 
     /// Like [`Issuers::open`], but takes the contents of the file.
     pub fn read(text: &str, own: &[String], proxy: &HttpProxy) -> Result<Self, ConfigError> {
-        let issuers = config::read(text, own)?.into_iter().map(|(issuer, mapping)| {
+        let config::Validated { issuers, anonymous_paths } = config::read(text, own)?;
+        let issuers = issuers.into_iter().map(|(issuer, mapping)| {
             let keys = Keys::new(&issuer, proxy).map_err(ConfigError::Authority)?;
             Ok(Issuer { url: issuer.url, audiences: issuer.audiences, keys, mapping })
         });
-        issuers.collect::<Result<Vec<_>, _>>().map(|issuers| Self(issuers.into()))
+        let all = issuers.collect::<Result<Vec<_>, ConfigError>>()?;
+        Ok(Self { all: all.into(), anonymous_paths: anonymous_paths.map(Arc::from) })
+    }
+
+    /// Whether the configuration closes `path` to anonymous requests.
+    pub(crate) fn refuses_anonymous(&self, path: &str) -> bool {
+        self.anonymous_paths.as_ref().is_some_and(|paths| !paths.iter().any(|open| open == path))
     }
 
     /// Returns the first issuer that accepts `audience`.
     pub fn provider(&self, audience: &str) -> Option<Provider> {
-        let issuer = self.0.iter().find(|issuer| issuer.audiences.iter().any(|own| own == audience))?;
+        let issuer = self.all.iter().find(|issuer| issuer.audiences.iter().any(|own| own == audience))?;
         Some(issuer.keys.provider())
     }
 
     /// Authenticates a token. Returns `None` if its issuer is not configured.
     pub async fn authenticate(&self, token: &str) -> Option<Result<Identity, TokenError>> {
-        if self.0.is_empty() {
+        if self.all.is_empty() {
             return None;
         }
         let claimed = unverified_claims(token)?;
         let url = issuer_url(&claimed)?;
-        let issuer = self.0.iter().find(|issuer| issuer.url == url)?;
+        let issuer = self.all.iter().find(|issuer| issuer.url == url)?;
         Some(issuer.authenticate(token, jiff::Timestamp::now()).await.map_err(TokenError::Invalid))
     }
 }
