@@ -392,8 +392,9 @@ pub const TOKEN_TTL_S_MOUNTED: i64 = 3607;
 /// The actual lifetime of a pod's default token in seconds, for applications that never reload it, as upstream.
 pub const TOKEN_TTL_S_EXTENDED: i64 = 365 * 24 * 3600;
 
-/// Polling interval for changes to the authentication and authorization configuration files, as upstream.
-pub const CONFIG_RELOAD_PERIOD: Duration = Duration::from_secs(60);
+/// Polling interval for changes to the authentication and authorization configuration files. It is short,
+/// because upstream is notified of a change at once.
+pub const CONFIG_RELOAD_PERIOD: Duration = Duration::from_secs(5);
 
 /// Timeout for fetching one document from a JWT issuer, as upstream.
 pub const ISSUER_TIMEOUT: Duration = Duration::from_secs(30);

@@ -216,15 +216,15 @@ impl Server {
             lifecycle.tasks.spawn(
                 "authentication reload",
                 reload::follow(path, shutdown.clone(), move |text| {
-                    let issuers = jwt::Issuers::read(text, &own, &proxy).map_err(|why| why.to_string())?;
-                    authenticator.trust(issuers);
-                    Ok(())
+                    let issuers = jwt::Issuers::read(&text, &own, &proxy).map_err(|why| why.to_string());
+                    let authenticator = authenticator.clone();
+                    async move { issuers?.with_keys().await.map(|issuers| authenticator.trust(issuers)) }
                 }),
             );
         }
         if let Some(path) = handle.options.authorization_config.clone() {
             let authorizer = readiness.authorizer.clone();
-            let apply = move |text: &str| authorizer.reload(text);
+            let apply = move |text: String| std::future::ready(authorizer.reload(&text));
             lifecycle.tasks.spawn("authorization reload", reload::follow(path, shutdown.clone(), apply));
         }
         let pool = Pool::new(Limits {

@@ -119,6 +119,13 @@ impl Keys {
         check(&keys, token, &header).ok_or_else(|| failed(&"failed to verify id token signature"))
     }
 
+    /// Fetches the keys before their first use.
+    pub(super) async fn load(&self) -> Result<(), String> {
+        let keys = self.fetch().await?;
+        self.known.store(Some(Arc::new(keys)));
+        Ok(())
+    }
+
     /// Fetches the keys, unless they have changed since `known` or the last fetch was too recent.
     async fn refresh(&self, known: Option<&Arc<Vec<Key>>>) -> Result<Arc<Vec<Key>>, String> {
         let mut last_fetch = self.last_fetch.lock().await;

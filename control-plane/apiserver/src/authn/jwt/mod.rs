@@ -69,6 +69,14 @@ impl Issuers {
         Ok(Self { all: all.into(), anonymous_paths: anonymous_paths.map(Arc::from) })
     }
 
+    /// Fetches the keys of all issuers. A reload does so first, so that a wrong URL or CA locks out no user.
+    pub(crate) async fn with_keys(self) -> Result<Self, String> {
+        for issuer in self.all.iter() {
+            issuer.keys.load().await?;
+        }
+        Ok(self)
+    }
+
     /// Whether the configuration closes `path` to anonymous requests.
     pub(crate) fn refuses_anonymous(&self, path: &str) -> bool {
         self.anonymous_paths.as_ref().is_some_and(|paths| !paths.iter().any(|open| open == path))

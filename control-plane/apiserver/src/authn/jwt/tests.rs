@@ -164,6 +164,14 @@ async fn a_new_key_is_fetched_and_a_foreign_one_refused() {
 }
 
 #[tokio::test]
+async fn an_issuer_with_the_wrong_ca_has_no_keys() {
+    let (provider, other) = (Provider::start().await, Provider::start().await);
+    assert!(provider.trusted(json!({})).with_keys().await.is_ok());
+    let issuer = json!({"url": provider.url, "audiences": ["kontiki"], "certificateAuthority": other.ca});
+    assert!(provider.trusted(json!({"issuer": issuer})).with_keys().await.is_err());
+}
+
+#[tokio::test]
 async fn expressions_map_and_validate_users() {
     let provider = Provider::start().await;
     let issuers = provider.trusted(json!({
