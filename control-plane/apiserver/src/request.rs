@@ -39,6 +39,8 @@ pub struct Attributes {
     pub field_selector: String,
     /// The label selector of a list, watch or deletecollection request.
     pub label_selector: String,
+    /// The valid selector requirements that an access review lists, by selector. Webhooks receive them unchanged.
+    pub requirements: Vec<(&'static str, serde_json::Value)>,
     /// The point in time of a historical read.
     pub moment: Option<PointInTime>,
 }

@@ -158,6 +158,7 @@ fn attributes(body: &Value) -> Result<Attributes, Status> {
             name: text(r, "name"),
             field_selector: FIELDS.text(r).0,
             label_selector: LABELS.text(r).0,
+            requirements: [FIELDS, LABELS].iter().filter_map(|of| of.requirements(r)).collect(),
             ..Attributes::default()
         }),
         (None, Some(p)) => {
@@ -184,6 +185,13 @@ const LABELS: Selector =
     Selector { field: "labelSelector", is_valid: |raw| LabelSelector::parse(raw).is_ok(), term: label_term };
 
 impl Selector {
+    /// Returns the selector's field name and its valid requirements, if it lists any.
+    fn requirements(&self, attributes: &Value) -> Option<(&'static str, Value)> {
+        let listed = items(&attributes[self.field], "/requirements");
+        let valid: Vec<Value> = listed.filter(|one| (self.term)(one).is_some()).cloned().collect();
+        (!valid.is_empty()).then(|| (self.field, Value::Array(valid)))
+    }
+
     /// Returns the selector as text, and an evaluation error if parts of it are dropped. Dropping them can
     /// only widen the access that is checked.
     fn text(&self, attributes: &Value) -> (String, Option<String>) {

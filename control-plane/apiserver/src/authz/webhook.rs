@@ -1,6 +1,9 @@
 //! The webhook authorizer. Sends a SubjectAccessReview to the webhook and caches the decision.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use api::selector::{FieldSelector, LabelSelector, Operator};
 use bytes::Bytes;
@@ -154,18 +157,22 @@ fn spec(requester: &Identity, what: &Attributes) -> Value {
     }
     spec["resourceAttributes"] = json!({"namespace": what.namespace, "verb": what.verb, "group": what.group,
         "version": what.version, "resource": what.resource, "subresource": what.subresource, "name": what.name});
-    let selector = FieldSelector::parse(&what.field_selector).unwrap_or_default();
-    if !selector.is_empty() {
-        let requirements = selector.terms().iter().map(|term| {
-            json!({"key": term.field, "operator": if term.equal { "In" } else { "NotIn" }, "values": [term.value]})
-        });
-        spec["resourceAttributes"]["fieldSelector"] =
-            json!({"requirements": requirements.collect::<Vec<_>>()});
-    }
-    let selector = LabelSelector::parse(&what.label_selector).unwrap_or_default();
-    let requirements: Vec<_> = selector.requirements().filter_map(label_requirement).collect();
-    if !requirements.is_empty() {
-        spec["resourceAttributes"]["labelSelector"] = json!({"requirements": requirements});
+    let fields = FieldSelector::parse(&what.field_selector).unwrap_or_default();
+    let fields = fields.terms().iter().map(|term| {
+        json!({"key": term.field, "operator": if term.equal { "In" } else { "NotIn" }, "values": [term.value]})
+    });
+    let labels = LabelSelector::parse(&what.label_selector).unwrap_or_default();
+    let labels = labels.requirements().filter_map(label_requirement);
+    for (field, mut requirements) in
+        [("fieldSelector", fields.collect::<Vec<_>>()), ("labelSelector", labels.collect())]
+    {
+        // Equivalent selectors share a cached decision.
+        requirements.sort_by_cached_key(|one| (one["key"].to_string(), one["values"].to_string()));
+        if let Some((_, given)) = what.requirements.iter().find(|(of, _)| *of == field) {
+            spec["resourceAttributes"][field] = json!({"requirements": given});
+        } else if !requirements.is_empty() {
+            spec["resourceAttributes"][field] = json!({"requirements": requirements});
+        }
     }
     spec
 }
@@ -173,11 +180,32 @@ fn spec(requester: &Identity, what: &Attributes) -> Value {
 /// As in kube-apiserver, a requirement that a review cannot express is dropped, which can only widen the access
 /// that is checked.
 fn label_requirement((key, operator, values): (&str, Operator, &[String])) -> Option<Value> {
+    let values: BTreeSet<&String> = values.iter().collect();
     match operator {
         Operator::In => Some(json!({"key": key, "operator": "In", "values": values})),
         Operator::NotIn => Some(json!({"key": key, "operator": "NotIn", "values": values})),
         Operator::Exists => Some(json!({"key": key, "operator": "Exists", "values": []})),
         Operator::DoesNotExist => Some(json!({"key": key, "operator": "DoesNotExist", "values": []})),
         Operator::Gt | Operator::Lt => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_parsed_selectors_are_sorted() {
+        let one = |key: &str, values: &[&str]| json!({"key": key, "operator": "In", "values": values});
+        let given = json!([one("z", &["2", "1"]), one("y", &["1"])]);
+        let what = Attributes {
+            resource: "pods".into(),
+            field_selector: "b=1,a=2".into(),
+            requirements: vec![("labelSelector", given.clone())],
+            ..Attributes::default()
+        };
+        let sent = spec(&Identity::default(), &what)["resourceAttributes"].take();
+        assert_eq!(sent["fieldSelector"]["requirements"], json!([one("a", &["2"]), one("b", &["1"])]));
+        assert_eq!(sent["labelSelector"]["requirements"], given);
     }
 }
