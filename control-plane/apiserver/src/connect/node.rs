@@ -184,6 +184,9 @@ fn certificate_matches_node(certificate: &CertificateDer<'_>, node: &str) -> boo
 
 async fn within<T>(open: impl Future<Output = std::io::Result<T>>) -> Result<T, String> {
     match tokio::time::timeout(limits::NODE_CONNECT_TIMEOUT, open).await {
+        Ok(Err(error)) if error.kind() == std::io::ErrorKind::InvalidData => {
+            Err(crate::webhook::failure::explain(&error))
+        }
         Ok(opened) => opened.map_err(|error| explain(&error)),
         Err(_) => Err("i/o timeout".into()),
     }
@@ -254,5 +257,13 @@ mod tests {
             Some(Address { node: String::new(), ip: [10, 0, 0, 5].into(), port: 10250 })
         );
         assert_eq!(address(&json!({"status": {}})), None);
+    }
+
+    #[tokio::test]
+    async fn an_unknown_ca_is_reported_as_in_go() {
+        let tls = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
+        let failed = std::io::Error::new(std::io::ErrorKind::InvalidData, tls);
+        let why = within::<()>(std::future::ready(Err(failed))).await.unwrap_err();
+        assert!(why.ends_with("x509: certificate signed by unknown authority"), "{why}");
     }
 }
