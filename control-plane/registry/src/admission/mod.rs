@@ -56,11 +56,11 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-pub(crate) use self::node_restriction::check_pod_status;
 use self::{
     matching::Constraints,
     webhooks::{Phase, Subject},
 };
+pub(crate) use self::{node_restriction::check_pod_status, resource_claims::claim_permission_errors};
 pub use self::{
     node_restriction::is_node_settable_label,
     plugin::{AdmissionPlugin, DuplicatePlugin, Registry},

@@ -48,6 +48,13 @@ pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Stat
     }
 }
 
+/// Returns the missing permissions for a claim's status update, to report with its other validation errors.
+pub(crate) fn claim_permission_errors(request: &Request<'_>, new: &Value) -> Vec<Cause> {
+    let is_status = request.is_for(GROUP, "resourceclaims") && request.subresource() == "status";
+    let old = request.old_object().filter(|_| is_status);
+    old.map(|old| status_permission_errors(request, old, new)).unwrap_or_default()
+}
+
 /// Returns the field path of the first device request that sets `adminAccess`.
 fn admin_request(spec: &Value) -> Option<String> {
     let at = items(spec.at("/devices/requests")).position(|one| one["exactly"]["adminAccess"] == true)?;

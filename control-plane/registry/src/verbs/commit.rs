@@ -329,6 +329,7 @@ impl Write<'_> {
             mutated.is_validated = true;
             return Ok(());
         }
+        causes.extend(admission::claim_permission_errors(&self.request(Operation::Update, old), object));
         Err(Status::invalid(&self.row.group, &self.row.kind, display_name(object), causes))
     }
 

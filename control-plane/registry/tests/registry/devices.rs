@@ -129,7 +129,9 @@ async fn status_write_permission_does_not_permit_allocation() {
     create(&world, "resourceclaims", "c", requesting(json!({"deviceClassName": "gpu"}))).await.unwrap();
     status(&world, json!({"allocation": allocation("gpu", "a")})).await.unwrap();
     world.caller = Caller { user: "driver".into(), ..Caller::default() };
-    refused(status(&world, json!({"allocation": null})).await, "resourceclaims/binding");
+    for allocation in [json!(null), allocation("gpu", "b")] {
+        refused(status(&world, json!({"allocation": allocation})).await, "resourceclaims/binding");
+    }
     let reported = json!({"devices": [{"driver": "gpu.example.com", "pool": "n", "device": "a"}]});
     refused(status(&world, reported).await, "resourceclaims/driver");
 }
