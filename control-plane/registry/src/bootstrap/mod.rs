@@ -65,10 +65,16 @@ pub async fn restore(registry: &Registry) -> Result<(), Status> {
 /// Creates a default role or binding, or adds the rules and subjects that this version needs.
 async fn reconcile_rbac(registry: &Registry, wanted: Value) -> Result<(), Status> {
     let target = target_of(registry, &wanted)?;
-    let cached = registry.cached(&target.scope.resource);
-    let stored = cached.and_then(|all| all.get(&target.scope.namespace, &target.name).cloned());
-    let written = match stored.map(|stored| stored.tree()).transpose()? {
-        None => create_missing(registry, wanted).await,
+    let find = |name: &str| {
+        let cached = registry.cached(&target.scope.resource);
+        let stored = cached.and_then(|all| all.get(&target.scope.namespace, name).cloned());
+        stored.map(|stored| stored.tree()).transpose()
+    };
+    let written = match find(&target.name)? {
+        None => {
+            let origin = roles::origin(&wanted).map(find).transpose()?.flatten();
+            create_missing(registry, roles::inherit(wanted, origin)).await
+        }
         Some(stored) if roles::must_be_replaced(&stored, &wanted) => {
             replace(registry, &target, &stored, wanted).await
         }

@@ -115,6 +115,24 @@ fn aggregate_to(name: &str) -> String {
     format!("{RBAC}/aggregate-to-{name}")
 }
 
+/// Returns the name of the binding that `wanted` was split from.
+pub(super) fn origin(wanted: &Value) -> Option<&'static str> {
+    (wanted["kind"] == "ClusterRoleBinding" && meta::name(wanted) == "system:public-info-viewer")
+        .then_some("system:discovery")
+}
+
+/// Gives a missing binding the subjects, labels and annotations of its [`origin`], so that a restriction of that
+/// binding applies to both.
+pub(super) fn inherit(wanted: Value, origin: Option<Value>) -> Value {
+    let Some(origin) = origin else { return wanted };
+    let mut new = wanted.clone();
+    for field in ["labels", "annotations"] {
+        new["metadata"][field] = origin["metadata"].get(field).cloned().unwrap_or_else(|| json!({}));
+    }
+    new["subjects"] = items(origin.get("subjects")).cloned().collect();
+    add_missing(&new, &wanted).unwrap_or(new)
+}
+
 /// Whether a stored binding must be deleted and created again, because it has another immutable `roleRef`.
 pub(super) fn must_be_replaced(stored: &Value, wanted: &Value) -> bool {
     meta::annotation(stored, AUTOUPDATE) != Some("false") && stored["roleRef"] != wanted["roleRef"]

@@ -252,6 +252,19 @@ async fn bootstrap_replaces_a_default_binding_to_another_role() {
 }
 
 #[tokio::test]
+async fn the_public_binding_inherits_a_restriction_of_discovery() {
+    let world = bare().await;
+    let bindings = api::GroupVersionResource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings");
+    let target = |name: &str| api::objects::Target::new(bindings.clone(), "", name);
+    let subjects = json!([{"apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": "staff"}]);
+    let binding = json!({"metadata": {"annotations": {"rbac.authorization.kubernetes.io/autoupdate": "false"}},
+        "roleRef": {"kind": "ClusterRole", "name": "system:discovery"}, "subjects": subjects});
+    world.create_at(&target("system:discovery"), binding).await.unwrap();
+    registry::bootstrap::ensure(&world.registry).await.unwrap();
+    assert_eq!(world.read(&target("system:public-info-viewer")).await.unwrap()["subjects"], subjects);
+}
+
+#[tokio::test]
 async fn bootstrap_gives_every_cluster_its_objects_and_can_be_repeated() {
     let world = bare().await;
     let servers = ["192.0.2.1:6443".parse().unwrap()];
