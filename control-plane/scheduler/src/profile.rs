@@ -71,6 +71,7 @@ impl Profile {
         profile.fit.strategy = Strategy::MostAllocated;
         profile.weights.insert("NodeResourcesBalancedAllocation".to_owned(), 0);
         profile.weights.insert("ImageLocality".to_owned(), 0);
+        profile.weights.insert("VolumeBinding".to_owned(), 0);
         profile
     }
 

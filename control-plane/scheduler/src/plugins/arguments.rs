@@ -96,8 +96,7 @@ pub(crate) fn apply(plugin: &str, args: Value, profile: &mut Profile) -> Result<
             profile.hard_pod_affinity_weight = written.hard_pod_affinity_weight.map_or(1, i64::from);
         }
         "PodTopologySpread" => profile.default_spread = spread(parse_arguments(args)?)?,
-        // Other plugins' arguments only set timeouts and preemption candidate counts, so they are safe to
-        // ignore.
+        // Other plugins' arguments do not affect which nodes fit a pod, so they are safe to ignore.
         _ => warn!(plugin, profile = profile.name, "the settings of this scheduler plugin have no effect"),
     }
     Ok(())

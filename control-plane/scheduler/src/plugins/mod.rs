@@ -121,6 +121,7 @@ pub(crate) fn built_in() -> Vec<Arc<dyn SchedulerPlugin>> {
         BuiltIn { name: "NodeVolumeLimits", prepare: prepare_volume_limits, ..EMPTY },
         BuiltIn {
             name: "VolumeBinding",
+            weight: 1,
             is_required: true,
             pre_filter: |pod, cluster| volume_binding::blocker(pod, &cluster.storage),
             prepare: prepare_volume_binding,

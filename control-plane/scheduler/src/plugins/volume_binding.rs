@@ -2,9 +2,12 @@
 //!
 //! Bound claims restrict nodes through their volumes' node affinity. `WaitForFirstConsumer` claims get an
 //! available volume on the node or a newly provisioned one, subject to the driver's reported capacity. All
-//! other claims must be bound before the pod is scheduled.
+//! other claims must be bound before the pod is scheduled. Nodes with more storage to spare score higher.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use api::quantity::Quantity;
 use client::{
@@ -16,9 +19,9 @@ use k8s_openapi::api::{
     storage::v1::{CSIStorageCapacity, StorageClass},
 };
 
-use super::{Prepared, Reason};
+use super::{Prepared, Reason, SCORE_MAX};
 use crate::{
-    cluster::{Cluster, Node},
+    cluster::{Cluster, Node, Slot},
     framework::{ClaimReservations, View},
     pod::{Pod, Requirements},
     storage::{Decision, Storage, volume_name},
@@ -155,6 +158,37 @@ impl VolumeBinding {
         }
         Ok(decisions)
     }
+
+    /// Returns the share of storage that the waiting claims leave free on `node`, averaged over their classes.
+    /// If any claim gets an existing volume, only such volumes count.
+    fn spare_share(&self, node: &Node) -> i64 {
+        let decisions = self.decide(node).unwrap_or_default();
+        let is_static = decisions.iter().any(|(_, decision)| matches!(decision, Decision::Volume(_)));
+        let mut by_class: HashMap<&str, (i128, i128)> = HashMap::new();
+        for (one, (_, decision)) in self.waiting.iter().zip(&decisions) {
+            let size = match decision {
+                Decision::Volume(name) => {
+                    let volume = one.candidates.iter().find(|volume| refs::name(&***volume) == name.as_str());
+                    volume.map(|volume| volumes::capacity(volume))
+                }
+                Decision::Node(_) if is_static => None,
+                Decision::Node(_) => one
+                    .pools(node)
+                    .filter_map(|pool| pool.capacity.as_ref()?.0.parse::<Quantity>().ok())
+                    .max(),
+            };
+            let Some(size) = size.map(|size| i128::from(size.units())) else { continue };
+            let (requested, capacity) = by_class.entry(refs::name(&*one.class)).or_default();
+            *requested += i128::from(volumes::requested(&one.claim).units());
+            // The new volumes of a class share one pool.
+            *capacity = if is_static { *capacity + size } else { size };
+        }
+        let (full, classes) = (i128::from(SCORE_MAX), by_class.len().max(1));
+        let free = |(requested, capacity): (i128, i128)| {
+            full - (requested * full).checked_div(capacity).map_or(full, |used| used.clamp(0, full))
+        };
+        (by_class.into_values().map(free).sum::<i128>() as f64 / classes as f64).round() as i64
+    }
 }
 
 fn candidates(claim: &PersistentVolumeClaim, storage: &Storage) -> Vec<Arc<PersistentVolume>> {
@@ -235,17 +269,21 @@ impl UnboundClaim {
     /// Decides to provision a volume for the node, if the class and the capacity allow it.
     fn provision(&self, node: &Node) -> Result<Decision, &'static str> {
         let is_dynamic = !matches!(self.class.provisioner.as_str(), "" | NO_PROVISIONER);
-        let is_reached = |pool: &Arc<CSIStorageCapacity>| {
-            let nodes = pool.node_topology.as_ref();
-            nodes.is_some_and(|selector| client::labels::matches(selector, Some(&node.labels)))
-        };
         if !is_dynamic || !allows(&self.class, node) {
             return Err(NO_VOLUME);
         }
-        if self.room.as_ref().is_some_and(|pools| !pools.iter().any(is_reached)) {
+        if self.room.is_some() && self.pools(node).next().is_none() {
             return Err(NO_ROOM);
         }
         Ok(Decision::Node(node.name.clone()))
+    }
+
+    /// Iterates over the pools that have room for the claim and are accessible from the node.
+    fn pools<'a>(&'a self, node: &'a Node) -> impl Iterator<Item = &'a Arc<CSIStorageCapacity>> {
+        self.room.iter().flatten().filter(move |pool| {
+            let nodes = pool.node_topology.as_ref();
+            nodes.is_some_and(|selector| client::labels::matches(selector, Some(&node.labels)))
+        })
     }
 }
 
@@ -265,5 +303,10 @@ fn allows(class: &StorageClass, node: &Node) -> bool {
 impl Prepared for VolumeBinding {
     fn filter(&self, node: &Node, _cluster: &Cluster) -> Option<Reason> {
         self.decide(node).err()
+    }
+
+    fn score(&self, feasible: &[Slot], cluster: &Cluster) -> Option<Vec<i64>> {
+        let has_sizes = self.waiting.iter().any(|one| one.room.is_some() || !one.candidates.is_empty());
+        has_sizes.then(|| feasible.iter().map(|slot| self.spare_share(&cluster.nodes[*slot])).collect())
     }
 }

@@ -222,6 +222,12 @@ fn volumes_are_provisioned_where_there_is_capacity() {
     assert_eq!(place(&mut cluster, "p").as_deref(), Ok("b"));
     pool(&mut cluster.storage, "b", json!({"nodeTopology": null, "capacity": "1Gi"}));
     assert_eq!(place(&mut cluster, "q"), full);
+    for (large, small) in [("a", "b"), ("b", "a")] {
+        pool(&mut cluster.storage, large, json!({"capacity": "100Gi"}));
+        pool(&mut cluster.storage, small, json!({"capacity": "1Gi"}));
+        assert_eq!(place(&mut cluster, large).as_deref(), Ok(large));
+        cluster.displace(large);
+    }
 }
 
 #[test]
@@ -308,5 +314,16 @@ fn pods_on_one_node_share_an_inline_disk_only_for_reading() {
         let mut fits =
             |read_only| Scheduler::default().choose(&mounting("p", read_only), &mut cluster).is_ok();
         assert_eq!([fits(false), fits(true)], [false, can_share], "{kind}");
+    }
+}
+
+#[test]
+fn a_node_with_a_roomy_free_volume_is_preferred() {
+    for host in ["a", "b"] {
+        let mut cluster = two_nodes();
+        claim(&mut cluster.storage, "data", json!({}));
+        volume(&mut cluster.storage, "v", host, json!({"spec": {"capacity": {"storage": "2Gi"}}}));
+        let chosen = choose(&mut Scheduler::default(), &mut cluster, &with_claims("p", &["data"]));
+        assert_eq!(chosen.as_deref(), Ok(host));
     }
 }
