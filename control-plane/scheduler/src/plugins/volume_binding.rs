@@ -108,7 +108,9 @@ impl VolumeBinding {
         let (mut bound, mut waiting) = (Vec::new(), Vec::new());
         for wanted in &pod.claims {
             let key = ObjectKey::new(&pod.namespace, &wanted.name);
-            let Some(claim) = storage.claims.get(&key) else { continue };
+            // Several of a pod's volumes can name one claim.
+            let is_new = waiting.iter().all(|one: &UnboundClaim| one.key != key);
+            let Some(claim) = storage.claims.get(&key).filter(|_| is_new) else { continue };
             if volumes::is_fully_bound(claim) {
                 bound.push(storage.volumes.get(volume_name(claim)).cloned());
             } else if let Some(class) = delayed_class(claim, storage) {

@@ -283,8 +283,11 @@ fn a_claim_gets_the_smallest_volume_that_fits() {
         "b",
         json!({"spec": {"capacity": {"storage": "1"}, "claimRef": reference}}),
     );
-    let binding = VolumeBinding::prepare(&with_claims("p", &["data"]).requirements, &cluster.storage);
-    assert_eq!(binding.decide(&cluster.nodes[0]).unwrap()[0].1, Decision::Volume("small".to_owned()));
+    let expect = vec![(ObjectKey::new("default", "data"), Decision::Volume("small".to_owned()))];
+    for claims in [&["data"][..], &["data", "data"][..]] {
+        let binding = VolumeBinding::prepare(&with_claims("p", claims).requirements, &cluster.storage);
+        assert_eq!(binding.decide(&cluster.nodes[0]).unwrap(), expect);
+    }
 }
 
 #[test]
