@@ -23,7 +23,7 @@ pub(crate) struct Eviction {
     pub(crate) victims: Vec<Arc<Pod>>,
 }
 
-/// The result of deleting each victim.
+/// The result of deleting each victim that still existed.
 pub(crate) struct Evicted {
     pub(crate) preemptor: Pod,
     pub(crate) node: String,
@@ -42,14 +42,14 @@ pub(crate) async fn evict(client: Client, eviction: Eviction) -> Evicted {
             let outcome =
                 match deleted.unwrap_or_else(|late| Err(Error::internal("evict", victim.key(), late))) {
                     // The pod was already deleted, or replaced by another with the same name.
-                    Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
+                    Err(error) if error.is_not_found() || error.is_conflict() => return None,
                     outcome => outcome,
                 };
-            (victim, outcome)
+            Some((victim, outcome))
         }
     });
-    let victims = stream::iter(deletions).buffer_unordered(CONCURRENT_DELETES_MAX).collect().await;
-    Evicted { preemptor, node, victims }
+    let outcomes: Vec<_> = stream::iter(deletions).buffer_unordered(CONCURRENT_DELETES_MAX).collect().await;
+    Evicted { preemptor, node, victims: outcomes.into_iter().flatten().collect() }
 }
 
 async fn delete(client: &Client, victim: &Pod, scheduler: &str) -> Result<(), Error> {

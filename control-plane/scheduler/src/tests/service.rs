@@ -126,6 +126,32 @@ async fn a_lower_priority_pod_is_preempted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_pod_that_was_already_terminating_does_not_delay_further_preemption() {
+    let api = Api::start().await;
+    let half = |priority: i32, node: Option<&str>| {
+        let containers = json!([{"name": "c", "resources": {"requests": {"cpu": "500m"}}}]);
+        json!({"priority": priority, "nodeName": node, "containers": containers})
+    };
+    api.pod("slow", half(1, Some("n"))).await;
+    api.pod("low", half(2, Some("n"))).await;
+    api.client.namespaced::<Pod>("ns").delete("slow").await.unwrap();
+    api.all_bound().await;
+    api.pod("high", half(10, None)).await;
+    api.wait("the nomination", async |api| api.get_pod("high").await.status?.nominated_node_name).await;
+    api.pod("highest", half(20, Some("n"))).await;
+    api.wait("another victim", async |api| api.get_pod("low").await.metadata.deletion_timestamp).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_victim_that_is_gone_is_not_reported_as_preempted() {
+    let api = Api::start().await;
+    let victims = vec![Arc::new(super::pod("gone", json!({})))];
+    let preemptor = super::pod("high", json!({}));
+    let eviction = crate::evict::Eviction { preemptor, node: "n".to_owned(), victims };
+    assert!(crate::evict::evict(api.client.clone(), eviction).await.victims.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pod_is_bound_after_its_claim() {
     let api = Api::start().await;
     let spec = json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]});

@@ -253,7 +253,11 @@ impl Work {
     fn start_preemption(&mut self, pod: &Pod, candidate: Candidate, round: &mut Round) {
         let Candidate { slot, mut victims } = candidate;
         let node = self.cluster.nodes[slot].name.clone();
-        victims.iter().for_each(|victim| self.cluster.mark_victim(&victim.uid));
+        // A pod that is terminating for another reason does not hold back further preemption.
+        victims
+            .iter()
+            .filter(|victim| !victim.terminating)
+            .for_each(|victim| self.cluster.mark_victim(&victim.uid));
         // A victim in PreBind has never run, so it is requeued instead of deleted.
         victims.retain(|victim| {
             let Some(token) = self.pre_binds.get(&victim.uid) else { return true };
