@@ -60,13 +60,16 @@ pub(super) enum State {
     Failed(String),
     /// The attachment is being deleted.
     Detaching,
+    /// The attachment is being deleted, and the driver has reported an error.
+    DetachFailed,
 }
 
 impl State {
     pub(super) fn of(attachment: &VolumeAttachment, now: Timestamp) -> Self {
         let status = attachment.status.as_ref();
         if refs::is_terminating(attachment) {
-            return Self::Detaching;
+            let has_failed = status.is_some_and(|status| status.detach_error.is_some());
+            return if has_failed { Self::DetachFailed } else { Self::Detaching };
         }
         if status.is_some_and(|status| status.attached) {
             return Self::Attached;
@@ -132,6 +135,10 @@ pub(super) fn plan(
         let found = host(node);
         let step = match state {
             State::Detaching => None,
+            State::DetachFailed => world
+                .wanted
+                .contains_key(node)
+                .then(|| Step::Failed("volume attachment is being deleted".to_owned())),
             _ if !world.wanted.contains_key(node) => {
                 let unwanted = unwanted(node);
                 if found.unwrap_or(deleted).can_detach(unwanted, unmount_timeout) {
@@ -247,6 +254,9 @@ mod tests {
         // A new attachment would have the same name as the one being deleted, so the controller waits for the
         // deletion to finish.
         check(&["a"], &[("a", State::Detaching)], false, host, &[]);
+        let blocked = Step::Failed("volume attachment is being deleted".into());
+        check(&["a"], &[("a", State::DetachFailed)], false, host, &[("a", blocked)]);
+        check(&[], &[("a", State::DetachFailed)], false, host, &[]);
     }
 
     #[test]
