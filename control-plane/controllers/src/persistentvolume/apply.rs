@@ -70,6 +70,8 @@ impl Controller {
             }
             volume = self.client.merge_if_unchanged(&volume, patch).await?;
             self.note_volume(&volume);
+            // The claim would look misbound or unbound until the cached volume shows this write.
+            self.written_volumes.note(&ObjectKey::of(&claim.metadata), refs::revision(&volume.metadata));
         }
         let volume = self.put_phase(&volume, "Bound", "").await?;
         let is_naming = volume_of(claim) == Some(refs::name(&volume));

@@ -133,10 +133,8 @@ impl Reconcile for Controller {
         let (Item::Claim(key) | Item::Volume(key)) = item;
         // Wait until the cache reflects this controller's writes. Binding takes several writes to both
         // objects, and a partially observed binding would look like another client's change.
-        let are_seen = match item {
-            Item::Claim(_) => self.written_claims.is_seen(key, self.claims.revision()),
-            Item::Volume(_) => self.written_volumes.is_seen(key, self.volumes.revision()),
-        };
+        let are_seen = self.written_claims.is_seen(key, self.claims.revision())
+            && self.written_volumes.is_seen(key, self.volumes.revision());
         if !are_seen {
             return Ok(After::Delay(limits::EXPECTATION_RECHECK));
         }

@@ -78,3 +78,22 @@ async fn the_event_of_a_pending_claim_stays_current() {
     cluster.add::<Pod>("user", json!({"containers": [], "volumes": [volume]})).await;
     cluster.wait("the event", async |c| c.messages("WaitForPodScheduled").await.pop()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_claim_is_not_lost_while_the_volume_cache_lags() {
+    let cluster = Cluster::only(BINDER).await;
+    let spec = json!({"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],
+        "claimRef": {"namespace": "ns", "name": "data"}});
+    cluster.create::<PersistentVolume>(json!({"metadata": {"name": "disk"}, "spec": spec})).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    // Make the informers list again, which fails for volumes.
+    cluster.objects.fail_conversion(&client::typed::resource_of::<PersistentVolume>(), true);
+    cluster.objects.refuse_watches(true);
+    cluster.objects.break_watches();
+    cluster.add::<PersistentVolumeClaim>("data", json!({})).await;
+    cluster.objects.compact();
+    cluster.objects.refuse_watches(false);
+    tokio::time::sleep(Duration::from_secs(120)).await;
+    let claim = cluster.api::<PersistentVolumeClaim>().get("data").await.unwrap();
+    assert_eq!(claim.status.unwrap().phase.as_deref(), Some("Bound"));
+}
