@@ -63,6 +63,8 @@ pub struct Request<'a> {
     pub(crate) write: &'a WriteOptions,
     /// The `DeleteOptions` of a deletion.
     pub(crate) deletion: Option<&'a Value>,
+    /// Whether the object is deleted as part of a collection.
+    pub(crate) is_collection: bool,
     /// Whether this write results from an already admitted request, such as the pod update caused by a
     /// binding.
     pub(crate) is_admitted: bool,
@@ -169,6 +171,11 @@ impl<'a> Request<'a> {
     /// Whether this is a dry run, in which a plugin must have no side effects.
     pub fn is_dry_run(&self) -> bool {
         self.write.dry_run
+    }
+
+    /// Whether the object is deleted as part of a collection.
+    pub fn is_collection(&self) -> bool {
+        self.is_collection
     }
 
     /// The `DeleteOptions` of a deletion.

@@ -69,6 +69,7 @@ impl Write<'_> {
             old,
             write: self.options,
             deletion: None,
+            is_collection: false,
             // The pod update caused by a binding was already admitted as a Binding.
             is_admitted: Facet::of(self.row, &self.target.subresource).is_err(),
             is_posted: false,

@@ -56,6 +56,8 @@ pub(super) struct ParsedOptions {
     options: Value,
     /// Whether the deletion was already admitted as an eviction.
     pub(super) is_admitted: bool,
+    /// Whether the options apply to a collection.
+    pub(super) is_collection: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +105,7 @@ impl ParsedOptions {
             resource_version: options["preconditions"]["resourceVersion"].as_str().map(str::to_owned),
             propagation,
             options: options.clone(),
-            is_admitted: false,
+            ..Self::default()
         })
     }
 
@@ -230,8 +232,8 @@ impl attempts::Write for Removal<'_> {
         let write = Write { applied: true, ..call.write(row, &now, admission_warnings) };
         if !parsed_options.is_admitted && self.marked.is_none() {
             let request = write.request(Operation::Delete, Some(&old));
-            admission::admit(&Request { deletion: Some(&parsed_options.options), ..request }, Value::Null)
-                .await?;
+            let (deletion, is_collection) = (Some(&parsed_options.options), parsed_options.is_collection);
+            admission::admit(&Request { deletion, is_collection, ..request }, Value::Null).await?;
         }
         let outcome = match plan_deletion(row, parsed_options, &old, &now) {
             DeletionPlan::MarkAndRemove(object) if !call.options.dry_run => {

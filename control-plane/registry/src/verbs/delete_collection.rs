@@ -43,7 +43,8 @@ pub(crate) async fn delete_all_of(
     write: &WriteOptions,
 ) -> Result<(Listed, Vec<String>), Status> {
     row.require_verb("deletecollection")?;
-    let parsed_options = delete::ParsedOptions::parse(&delete_options)?;
+    let mut parsed_options = delete::ParsedOptions::parse(&delete_options)?;
+    parsed_options.is_collection = true;
     if delete_options[unsafe_delete::OPTION] == true {
         let cause = Cause::invalid(unsafe_delete::OPTION, &true.into(), "is not allowed for a collection");
         return Err(Status::invalid("meta.k8s.io", "DeleteOptions", "", vec![cause]));

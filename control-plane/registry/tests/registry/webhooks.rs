@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::{
     custom::{boat, boats},
-    support::{World, as_node, at, config_map, gvr, pod, service, world},
+    support::{World, as_node, at, config_map, gvr, pod, scope, service, world},
 };
 
 type Responder = fn(&str, &Value) -> Result<Value, CallError>;
@@ -226,6 +226,17 @@ async fn a_webhook_sees_the_version_that_it_knows() {
     assert_eq!(received["kind"]["version"], json!("v2"));
     assert_eq!(received["requestKind"]["version"], json!("v1"));
     assert_eq!(received["object"]["apiVersion"], "autoscaling/v2");
+}
+
+#[tokio::test]
+async fn the_deletion_of_a_collection_has_no_name() {
+    let (world, fake) = with(|_, _| allow()).await;
+    world.create("configmaps", config_map("a", json!({}))).await.unwrap();
+    configure(&world, "validating", "a", json!([webhook("v", &["configmaps"], json!({}))])).await;
+    let (all, list, write) = (scope("configmaps"), registry::ListOptions::default(), WriteOptions::default());
+    world.registry.delete_collection(&world.caller, &all, &list, Value::Null, &write).await.unwrap();
+    let request = fake.requests().remove(0);
+    assert_eq!((request.get("name"), &request["oldObject"]["metadata"]["name"]), (None, &json!("a")));
 }
 
 #[tokio::test]

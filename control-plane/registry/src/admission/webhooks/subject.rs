@@ -213,7 +213,8 @@ impl<'a> Subject<'a> {
             request_kind: &self.kinds[0],
             request_resource: &self.resources[0],
             subresource: request.subresource(),
-            name: self.name(object),
+            // Webhooks and policies recognize the deletion of a collection by its missing name.
+            name: if request.is_collection() { "" } else { self.name(object) },
             namespace: self.namespace(object),
             operation: request.operation().word(),
             caller: request.user(),
