@@ -51,6 +51,10 @@ use crate::{
     traces,
 };
 
+/// The message that kubectl shows when kube-apiserver times out.
+const TIMED_OUT: &str = "the server was unable to return a response in the time allotted, but may still be \
+    processing the request";
+
 /// An authenticated REST request, or one action of a gRPC call.
 #[derive(Clone, Copy)]
 pub struct Request<'a> {
@@ -371,7 +375,7 @@ impl Executor {
         tokio::time::timeout_at(deadline, deadline::CURRENT.scope(deadline, work)).map(|outcome| {
             outcome.unwrap_or_else(|_| {
                 self.metrics.timed_out.inc();
-                Err(Status::timeout("request did not complete within the allotted timeout"))
+                Err(Status::timeout(TIMED_OUT))
             })
         })
     }

@@ -144,6 +144,8 @@ async fn a_webhook_is_told_the_shorter_of_its_own_timeout_and_the_timeout_of_the
         let seconds: u64 = query.trim_start_matches("timeout=").trim_end_matches('s').parse().unwrap();
         assert!(expected.contains(&seconds), "{timeout}: {query}");
     }
+    let late = admin.post(&format!("{MAPS}?timeout=100ms"), &named("ConfigMap", "slow")).await;
+    assert!(late.code == 504 && late.message().contains("in the time allotted"), "{}", late.message());
 }
 
 #[tokio::test]
