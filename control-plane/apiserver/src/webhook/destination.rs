@@ -1,6 +1,6 @@
 //! Parses a `WebhookClientConfig`, without I/O.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::Value;
@@ -60,6 +60,13 @@ impl Destination {
         Ok(Self { authority: authority.to_owned(), service: None, bundle, path: path(way) })
     }
 
+    /// Whether the webhook runs on this machine.
+    pub fn is_loopback(&self) -> bool {
+        let Ok(authority) = self.authority.parse::<http::uri::Authority>() else { return false };
+        let host = authority.host().trim_matches(['[', ']']);
+        host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+
     /// Returns the request URL, with a `timeout` parameter that tells the webhook its deadline.
     pub fn url(&self, timeout: Duration) -> String {
         format!("https://{}{}?timeout={}s", self.authority, self.path, timeout.as_secs().max(1))
@@ -85,6 +92,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn loopback_hosts_are_recognized() {
+        let is_loopback = |host: &str| {
+            Destination::read(&json!({"url": format!("https://{host}/")})).unwrap().is_loopback()
+        };
+        assert_eq!(["LocalHost", "127.0.0.2:1", "[::1]:1"].map(is_loopback), [true; 3]);
+        assert_eq!(["localhost.io", "10.0.0.1"].map(is_loopback), [false; 2]);
+    }
 
     #[test]
     fn services_and_urls_become_one_url() {

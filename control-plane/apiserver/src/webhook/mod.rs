@@ -5,8 +5,8 @@
 //! ```
 //!
 //! As in kube-apiserver, connections use HTTP/1.1, because HTTP/2 multiplexing would send all calls to a
-//! single endpoint of a Service. Redirects are not followed. The registry builds the requests and interprets
-//! the responses.
+//! single endpoint of a Service. Only a webhook on a loopback address is offered HTTP/2. Redirects are not
+//! followed. The registry builds the requests and interprets the responses.
 
 pub(crate) mod cache;
 mod connect;
@@ -72,10 +72,13 @@ impl Caller {
         let key =
             Key { authority: to.authority.clone(), service: to.service.clone(), bundle: to.bundle.clone() };
         self.clients.get(&key, || {
-            let tls = match to.bundle.as_slice() {
+            let mut tls = match to.bundle.as_slice() {
                 [] => Arc::clone(self.system.get_or_init(|| Arc::new(Trust::system().anonymous()))),
                 bundle => Arc::new(Trust::bundle(bundle).map_err(|why| why.to_string())?.anonymous()),
             };
+            if to.is_loopback() {
+                Arc::make_mut(&mut tls).alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            }
             let http =
                 http_client::Client::builder(tls).dial(self.connector.dial(to.service.clone())).build();
             Ok(Arc::new(Client { http, permits: Semaphore::new(limits::WEBHOOK_CALLS_MAX) }))

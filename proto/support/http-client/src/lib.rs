@@ -11,8 +11,8 @@
 //! | proxying or closing an upgraded connection | [`relay`] |
 //! | the HTTP/2 configuration of a listener | [`server::builder`] |
 //!
-//! Clients use HTTP/1.1, except for [`begin_http2_exchange`], without redirects or proxies. The caller is
-//! responsible for request timeouts.
+//! Clients use HTTP/1.1, except for [`begin_http2_exchange`] and a [`Client`] whose TLS configuration offers
+//! `h2`. There are no redirects or proxies. The caller is responsible for request timeouts.
 //! Bodies and streams are boxed so that hyper's client is compiled once, in this crate.
 //!
 //! ```no_run
