@@ -122,14 +122,20 @@ pub fn extension_server(registry: &Registry, path: &str) -> Option<ExtensionServ
     server_of(registry, group, version)
 }
 
-/// Returns the aggregated API server that serves a group version, if any.
+/// Returns the aggregated API server that serves a group version, if any. It takes precedence over CRDs.
 pub fn server_of(registry: &Registry, group: &str, version: &str) -> Option<ExtensionServer> {
-    let is_ours =
-        group.is_empty() || group != OVERRIDABLE_GROUP && registry.catalog().has_version(group, version);
-    if is_ours {
+    let catalog = registry.catalog();
+    let mut built_in = catalog.rows().iter().filter(|row| !row.is_custom());
+    if group.is_empty()
+        || group != OVERRIDABLE_GROUP && built_in.any(|row| row.group == group && row.version == version)
+    {
         return None;
     }
     let found = registry.cached(&api_services())?.get("", &format!("{version}.{group}"))?.clone();
+    // Every request for a custom resource gets here, so its local APIService is not parsed.
+    if registration::is_managed(&found) {
+        return None;
+    }
     let api_service = api::json::trusted::from_slice(&found.json.bytes()).ok()?;
     Some(ExtensionServer { backend: read(&api_service)?, is_available: is_available(&api_service) })
 }

@@ -12,7 +12,7 @@ use crate::reconcile;
 /// The label that is `true` on the APIServices of CRDs. Removing it takes an APIService out of this control.
 const MANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 
-fn is_managed(api_service: &Encoded) -> bool {
+pub(super) fn is_managed(api_service: &Encoded) -> bool {
     api_service.labels.iter().any(|(key, value)| key == MANAGED && value == "true")
 }
 

@@ -145,12 +145,17 @@ pub async fn v3_index(handler: &Handler, context: &Context) -> Reply {
     let hashes = hashes(handler, context).await?;
     aggregation::catch_up(&handler.aggregator).await;
     let others = aggregation::openapi::v3_index(&handler.aggregator);
+    let own = hashes.iter().filter(|(path, _)| is_local(context, path));
     // If a path appears twice in the index, the last entry wins. List this server's own documents after those
     // of extension servers, because they take precedence when served.
-    let index = openapi::v3::index(
-        others.iter().chain(hashes.iter()).map(|(path, hash)| (path.as_str(), hash.as_str())),
-    );
+    let index =
+        openapi::v3::index(others.iter().chain(own).map(|(path, hash)| (path.as_str(), hash.as_str())));
     Ok(reply::json(200, &index))
+}
+
+/// Whether this server serves the group version of a path under `/openapi/v3`.
+fn is_local(context: &Context, path: &str) -> bool {
+    aggregation::extension_server(&context.registry, &format!("/{path}")).is_none()
 }
 
 /// Serves `/openapi/v3/api/v1` and `/openapi/v3/apis/<group>/<version>`. If the request includes the hash,
@@ -158,7 +163,7 @@ pub async fn v3_index(handler: &Handler, context: &Context) -> Reply {
 pub async fn v3(handler: &Handler, context: &Context, group: &str, version: &str) -> Reply {
     let path = openapi::v3::path(group, version);
     let hashes = hashes(handler, context).await?;
-    let Some((_, hash)) = hashes.iter().find(|(known, _)| *known == path) else {
+    let Some((_, hash)) = hashes.iter().find(|(known, _)| *known == path && is_local(context, known)) else {
         aggregation::catch_up(&handler.aggregator).await;
         let document = aggregation::openapi::v3_document(&handler.aggregator, group, version).await?;
         let tag = openapi::v3::hash(&document);

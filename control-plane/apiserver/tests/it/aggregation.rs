@@ -18,6 +18,7 @@ use crate::harness::{Cluster, DEADLINE, https, wait_for};
 
 const THINGS: &str = "/apis/behind.io/v1/things";
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
 /// Echoes the request and its connection number as JSON.
 async fn echo_request(mut request: Request<Incoming>, connection: usize) -> https::Reply {
@@ -100,6 +101,29 @@ async fn behind(cluster: &Cluster) {
         echoed["status"]["conditions"][0]["status"] == "True"
     })
     .await;
+}
+
+fn ships(group: &str) -> Value {
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": format!("ships.{group}")},
+        "spec": {"group": group, "scope": "Cluster", "names": {"plural": "ships", "kind": "Ship"}, "versions": [version]}})
+}
+
+#[tokio::test]
+async fn a_definition_cannot_take_over_the_group_version_of_an_extension_server() {
+    let cluster = Cluster::start().await;
+    behind(&cluster).await;
+    let mut admin = cluster.admin().await;
+    admin.create(DEFINITIONS, &ships("behind.io")).await;
+    let index = admin.get("/openapi/v3").await.json();
+    assert_eq!(
+        index["paths"]["apis/behind.io/v1"]["serverRelativeURL"],
+        "/openapi/v3/apis/behind.io/v1?hash=ABC"
+    );
+    assert_eq!(admin.get(THINGS).await.json()["kind"], "Told");
+    admin.delete(&format!("{SERVICES}/v1.behind.io")).await;
+    wait_for("the CRD", async || admin.get("/apis/behind.io/v1/ships").await.json()["kind"] == "ShipList")
+        .await;
 }
 
 #[tokio::test]
@@ -192,13 +216,9 @@ async fn the_condition_follows_the_service() {
 
 #[tokio::test]
 async fn definitions_are_registered_and_groups_are_sorted_by_priority() {
-    const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
-    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
-    let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "ships.a.io"},
-        "spec": {"group": "a.io", "scope": "Cluster", "names": {"plural": "ships", "kind": "Ship"}, "versions": [version]}});
-    admin.create(DEFINITIONS, &definition).await;
+    admin.create(DEFINITIONS, &ships("a.io")).await;
     let path = format!("{SERVICES}/v1.a.io");
     wait_for("the APIService of the CRD", async || admin.get(&path).await.code == 200).await;
     for version in ["v1beta1", "v1beta2"] {
