@@ -13,14 +13,18 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Aggregator, Backend, DiscoveryResult, OVERRIDABLE_GROUP, ServedDiscovery, api_services, identity,
-    is_available, openapi, proxy, read, registration,
+    Aggregator, Backend, DiscoveryResult, OVERRIDABLE_GROUP, api_services, discovery, identity, is_available,
+    openapi, proxy, read, registration,
 };
 use crate::{
     authn::Identity,
     limits,
+    reply::JSON,
     webhook::{Endpoints, ResolveError, Service},
 };
+
+/// The reason of the `Available` condition if the Service has endpoints, but the request fails.
+const FAILED_CHECK: &str = "FailedDiscoveryCheck";
 
 fn caller() -> Caller {
     Caller::new("system:kube-aggregator", &["system:masters"])
@@ -225,7 +229,7 @@ pub async fn catch_up(aggregator: &Aggregator) {
     let mut unknown = registered_services(&aggregator.registry).unwrap_or_default();
     unknown.retain(|one| {
         let is_known =
-            |discovered: &DiscoveryResult| discovered.served.is_some() || discovered.revision >= one.revision;
+            |discovered: &DiscoveryResult| discovered.is_available || discovered.revision >= one.revision;
         is_available(&one.api_service) && !aggregator.discovered.lock().get(&one.key).is_some_and(is_known)
     });
     let fetch_discovery = |one: Registered| async move { _ = refresh_discovery(aggregator, &one).await };
@@ -235,17 +239,22 @@ pub async fn catch_up(aggregator: &Aggregator) {
 /// Fetches and caches the discovery document of one extension server.
 async fn refresh_discovery(aggregator: &Aggregator, one: &Registered) -> Result<(), (&'static str, String)> {
     let (group, version) = &one.key;
-    let (served, outcome) =
-        match fetch_discovery(aggregator, &one.backend, &format!("/apis/{group}/{version}")).await {
-            Ok(None) => (None, Ok(())),
-            Ok(Some(resources)) => {
-                let openapi_v3 = openapi::v3_hash(aggregator, &one.backend, group, version).await;
-                (Some(ServedDiscovery { resources: Arc::new(resources), openapi_v3 }), Ok(()))
-            }
-            Err(why) => (None, Err(why)),
-        };
-    aggregator.discovered.lock().insert(one.key.clone(), DiscoveryResult { revision: one.revision, served });
-    outcome
+    let deadline = tokio::time::Instant::now() + limits::AVAILABILITY_TIMEOUT;
+    let outcome = fetch_discovery(aggregator, &one.backend, &format!("/apis/{group}/{version}")).await;
+    let list = outcome.as_ref().ok().and_then(Option::as_ref);
+    let mut resources = list.and_then(|list| discovery::from_resource_list(list, group, version));
+    // A server may publish its resources only through aggregated discovery.
+    if resources.is_none() && matches!(outcome, Ok(_) | Err((FAILED_CHECK, _))) {
+        let aggregated = discovery::fetch_aggregated(aggregator, &one.backend, group, version);
+        resources = tokio::time::timeout_at(deadline, aggregated).await.ok().flatten();
+    }
+    let is_available = outcome.is_ok();
+    let openapi_v3 =
+        if is_available { openapi::v3_hash(aggregator, &one.backend, group, version).await } else { None };
+    let resources = resources.map(Arc::from);
+    let result = DiscoveryResult { revision: one.revision, is_available, resources, openapi_v3 };
+    aggregator.discovered.lock().insert(one.key.clone(), result);
+    outcome.map(drop)
 }
 
 /// Fetches an extension server's discovery document. A server is available even if the document is invalid. On
@@ -258,7 +267,7 @@ async fn fetch_discovery(
     let service = &backend.service;
     let failed = |why: String| {
         let url = format!("https://{}.{}.svc:{}{path}", service.name, service.namespace, service.port);
-        ("FailedDiscoveryCheck", format!("failing or missing response from {url}: {why}"))
+        (FAILED_CHECK, format!("failing or missing response from {url}: {why}"))
     };
     let permit = format!("service/{} in {:?}", service.name, service.namespace);
     let unresolved = |why| match why {
@@ -284,7 +293,7 @@ async fn fetch_discovery(
         let attempt = |number: u32| async move {
             tokio::time::sleep(limits::AVAILABILITY_STAGGER * number).await;
             let response =
-                proxy::read(aggregator, requester, backend, path, limits::DISCOVERY_BYTES_MAX).await;
+                proxy::read(aggregator, requester, backend, path, JSON, limits::DISCOVERY_BYTES_MAX).await;
             let why = match response {
                 Ok((code, body)) if code.is_success() => return Ok(body),
                 Ok((code, _)) => format!("bad status: {}", code.as_u16()),

@@ -3,9 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use registry::Registry;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{Aggregator, registration};
+use super::{Aggregator, Backend, availability::own_identity, proxy, registration};
+use crate::limits;
+
+const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,\
+    application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList";
 
 /// The place of a group version in discovery. Higher priorities come first.
 pub struct Priority {
@@ -31,8 +35,83 @@ pub fn priorities(registry: &Registry) -> BTreeMap<(String, String), Priority> {
     registration::unmanaged(registry).unwrap_or_default().into_iter().map(priority).collect()
 }
 
-/// Returns the cached `APIResourceList` of an extension server, or `None` if the server is unavailable.
-pub fn resources(aggregator: &Aggregator, group: &str, version: &str) -> Option<Arc<Value>> {
-    let discovered = aggregator.discovered.lock();
-    Some(Arc::clone(&discovered.get(&(group.to_owned(), version.to_owned()))?.served.as_ref()?.resources))
+/// Returns the cached resources of an extension server as aggregated discovery entries, or `None` if its last
+/// probe did not find them.
+pub fn resources(aggregator: &Aggregator, group: &str, version: &str) -> Option<Arc<[Value]>> {
+    aggregator.discovered.lock().get(&(group.to_owned(), version.to_owned()))?.resources.clone()
+}
+
+/// Fetches the entries of a group version from an extension server's own aggregated discovery.
+pub(super) async fn fetch_aggregated(
+    aggregator: &Aggregator,
+    backend: &Backend,
+    group: &str,
+    version: &str,
+) -> Option<Vec<Value>> {
+    let (requester, bytes_max) = (own_identity(), limits::DISCOVERY_BYTES_MAX);
+    let response = proxy::read(aggregator, &requester, backend, "/apis", AGGREGATED, bytes_max).await;
+    let (_, body) = response.ok().filter(|(code, _)| code.is_success())?;
+    from_group_list(&api::json::from_slice::<Value>(&body).ok()?, group, version)
+}
+
+/// Returns the entries of a group version in an `APIGroupDiscoveryList`, or `None` if it has no such version.
+fn from_group_list(list: &Value, group: &str, version: &str) -> Option<Vec<Value>> {
+    let group = list["items"].as_array()?.iter().find(|one| one["metadata"]["name"] == group)?;
+    let version = group["versions"].as_array()?.iter().find(|one| one["version"] == version)?;
+    let mut entries = version["resources"].as_array().cloned().unwrap_or_default();
+    // client-go v0.26 panics if an entry has no `responseKind`.
+    let add_kind = |entry: &mut Value| {
+        entry.as_object_mut()?.entry("responseKind").or_insert_with(|| json!({}));
+        Some(())
+    };
+    for entry in &mut entries {
+        add_kind(entry)?;
+        entry
+            .get_mut("subresources")
+            .and_then(Value::as_array_mut)
+            .into_iter()
+            .flatten()
+            .try_for_each(add_kind)?;
+    }
+    Some(entries)
+}
+
+/// Converts an `APIResourceList` to aggregated discovery entries. Returns `None` for any other document, so
+/// that it is not mistaken for an empty group.
+pub(super) fn from_resource_list(list: &Value, group: &str, version: &str) -> Option<Vec<Value>> {
+    let listed = match &list["resources"] {
+        Value::Array(listed) => listed.as_slice(),
+        Value::Null if list["kind"] == "APIResourceList" => &[],
+        _ => return None,
+    };
+    let mut entries = BTreeMap::new();
+    for resource in listed {
+        let own = |field: &str, default: &str| resource[field].as_str().unwrap_or(default).to_owned();
+        let kind = json!({"group": own("group", group), "version": own("version", version), "kind": resource["kind"]});
+        let name = resource["name"].as_str()?;
+        let (parent, subresource) = name.split_once('/').unwrap_or((name, ""));
+        // The custom metrics API lists `pods/NAME` but not `pods`. Clients skip a parent whose kind is empty.
+        let entry = entries.entry(parent).or_insert_with(|| {
+            json!({
+                "resource": parent,
+                "responseKind": {"group": "", "version": "", "kind": ""},
+                "scope": if resource["namespaced"] == true { "Namespaced" } else { "Cluster" },
+                "singularResource": "",
+                "verbs": [],
+                "subresources": [],
+            })
+        });
+        if subresource.is_empty() {
+            entry["responseKind"] = kind;
+            entry["singularResource"] = own("singularName", "").into();
+            for field in ["verbs", "shortNames", "categories"] {
+                if resource[field].is_array() {
+                    entry[field] = resource[field].clone();
+                }
+            }
+        } else if let Some(all) = entry["subresources"].as_array_mut() {
+            all.push(json!({"subresource": subresource, "responseKind": kind, "verbs": resource["verbs"]}));
+        }
+    }
+    Some(entries.into_values().collect())
 }

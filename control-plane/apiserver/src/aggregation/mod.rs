@@ -55,14 +55,10 @@ pub struct Aggregator {
 struct DiscoveryResult {
     /// The revision of the APIService at the time of the probe.
     revision: i64,
-    /// The extension server's discovery data, or `None` if the probe failed.
-    served: Option<ServedDiscovery>,
-}
-
-/// The discovery data reported by an extension server.
-struct ServedDiscovery {
-    /// The `APIResourceList` of the group version.
-    resources: Arc<Value>,
+    /// Whether the availability check passed.
+    is_available: bool,
+    /// The resources of the group version as aggregated discovery entries, if the server lists them.
+    resources: Option<Arc<[Value]>>,
     /// The hash of the server's OpenAPI v3 document, if any.
     openapi_v3: Option<String>,
 }

@@ -9,11 +9,11 @@ use futures::{StreamExt as _, stream};
 use serde_json::{Value, json};
 
 use super::{Aggregator, Backend, availability::own_identity, extension_server, proxy};
-use crate::limits;
+use crate::{limits, reply::JSON};
 
 async fn fetch(aggregator: &Aggregator, backend: &Backend, path: &str) -> Result<Bytes, String> {
     let requester = own_identity();
-    let read = proxy::read(aggregator, &requester, backend, path, limits::EXTENSION_RESPONSE_BYTES_MAX);
+    let read = proxy::read(aggregator, &requester, backend, path, JSON, limits::EXTENSION_RESPONSE_BYTES_MAX);
     let response = tokio::time::timeout(limits::AVAILABILITY_TIMEOUT, read).await;
     let (code, body) = response.map_err(|_| "context deadline exceeded")??;
     if code.is_success() { Ok(body) } else { Err(format!("bad status: {}", code.as_u16())) }
@@ -54,7 +54,7 @@ async fn listed_hash(
 pub fn v3_index(aggregator: &Aggregator) -> Vec<(String, String)> {
     let discovered = aggregator.discovered.lock();
     let documents = discovered.iter().filter_map(|((group, version), discovered)| {
-        Some((format!("apis/{group}/{version}"), discovered.served.as_ref()?.openapi_v3.clone()?))
+        Some((format!("apis/{group}/{version}"), discovered.openapi_v3.clone()?))
     });
     documents.collect()
 }
@@ -82,7 +82,7 @@ pub struct V2Document {
 pub async fn v2_documents(aggregator: &Aggregator) -> Vec<V2Document> {
     let prefixes: Vec<String> = {
         let discovered = aggregator.discovered.lock();
-        let served = discovered.iter().filter(|(_, discovered)| discovered.served.is_some());
+        let served = discovered.iter().filter(|(_, discovered)| discovered.is_available);
         served.map(|((group, version), _)| format!("/apis/{group}/{version}/")).collect()
     };
     let one = |prefix: String| async move {

@@ -105,7 +105,8 @@ pub async fn get(
     backend: &Backend,
     path: &str,
 ) -> Result<Bytes, Status> {
-    let result = read(aggregator, requester, backend, path, limits::EXTENSION_RESPONSE_BYTES_MAX).await;
+    let result =
+        read(aggregator, requester, backend, path, reply::JSON, limits::EXTENSION_RESPONSE_BYTES_MAX).await;
     let (code, body) = result.map_err(|why| {
         tracing::debug!(host = host(backend), why, "request to an extension server failed");
         Status::unavailable("service unavailable")
@@ -140,10 +141,11 @@ pub(super) async fn read(
     requester: &Identity,
     backend: &Backend,
     path: &str,
+    accept: &'static str,
     bytes_max: usize,
 ) -> Result<(http::StatusCode, Bytes), String> {
     let mut request = request(Method::GET, backend, path, requester)?;
-    request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(reply::JSON));
+    request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(accept));
     let response = send(aggregator, backend, request).await?;
     let code = response.status();
     let body = http_client::read(response.into_body(), bytes_max).await;

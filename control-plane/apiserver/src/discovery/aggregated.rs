@@ -1,12 +1,10 @@
 //! Aggregated discovery: all groups and resources in one `APIGroupDiscoveryList`, with an ETag for client
 //! caching.
 
-use std::collections::BTreeMap;
-
 use api::GroupVersionKind;
 use registry::{Catalog, Resource};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{digest, respond_with_etag};
 use crate::{
@@ -105,6 +103,7 @@ struct Group<'a> {
 #[derive(Serialize)]
 struct Version<'a> {
     version: &'a str,
+    #[serde(skip_serializing_if = "Resources::is_empty")]
     resources: Resources<'a>,
     freshness: &'a str,
 }
@@ -115,6 +114,12 @@ struct Version<'a> {
 enum Resources<'a> {
     Own(Vec<ResourceDiscovery<'a>>),
     Aggregated(Vec<Value>),
+}
+
+impl Resources<'_> {
+    fn is_empty(&self) -> bool {
+        matches!(self, Self::Aggregated(all) if all.is_empty())
+    }
 }
 
 #[derive(Serialize)]
@@ -160,47 +165,13 @@ fn of_version<'a>(
     {
         let listed = aggregation::resources(aggregator, group, version);
         let freshness = if listed.is_some() { "Current" } else { "Stale" };
-        let resources = listed.map(|listed| from_resource_list(&listed, group, version)).unwrap_or_default();
+        let resources = listed.map(|listed| listed.to_vec()).unwrap_or_default();
         return Version { version, resources: Resources::Aggregated(resources), freshness };
     }
     let rows = catalog.rows().iter().filter(|r| r.group == group && r.version == version);
     let mut resources: Vec<ResourceDiscovery<'a>> = rows.map(|row| of_resource(row)).collect();
     resources.sort_by_key(|row| row.resource);
     Version { version, resources: Resources::Own(resources), freshness: "Current" }
-}
-
-/// Converts an `APIResourceList` to aggregated discovery entries.
-fn from_resource_list(list: &Value, group: &str, version: &str) -> Vec<Value> {
-    let mut entries = BTreeMap::new();
-    for resource in list["resources"].as_array().into_iter().flatten() {
-        let own = |field: &str, default: &str| resource[field].as_str().unwrap_or(default).to_owned();
-        let kind = json!({"group": own("group", group), "version": own("version", version), "kind": resource["kind"]});
-        let name = resource["name"].as_str().unwrap_or_default();
-        let (parent, subresource) = name.split_once('/').unwrap_or((name, ""));
-        // The custom metrics API lists `pods/NAME` but not `pods`. Clients skip a parent whose kind is empty.
-        let entry = entries.entry(parent).or_insert_with(|| {
-            json!({
-                "resource": parent,
-                "responseKind": {"group": "", "version": "", "kind": ""},
-                "scope": if resource["namespaced"] == true { "Namespaced" } else { "Cluster" },
-                "singularResource": "",
-                "verbs": [],
-                "subresources": [],
-            })
-        });
-        if subresource.is_empty() {
-            entry["responseKind"] = kind;
-            entry["singularResource"] = own("singularName", "").into();
-            for field in ["verbs", "shortNames", "categories"] {
-                if resource[field].is_array() {
-                    entry[field] = resource[field].clone();
-                }
-            }
-        } else if let Some(all) = entry["subresources"].as_array_mut() {
-            all.push(json!({"subresource": subresource, "responseKind": kind, "verbs": resource["verbs"]}));
-        }
-    }
-    entries.into_values().collect()
 }
 
 fn kind(kind: &GroupVersionKind) -> Kind<'_> {

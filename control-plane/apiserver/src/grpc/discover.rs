@@ -55,11 +55,10 @@ fn collect(call: &Call) -> Discovery {
                 continue;
             };
             let list = aggregation::resources(&call.handler.aggregator, &group, version);
-            match list
-                .filter(|_| server.is_available)
-                .and_then(|list| from_resource_list(&list, &group, version))
-            {
-                Some(listed) => resources.extend(listed),
+            match list.filter(|_| server.is_available) {
+                Some(entries) => {
+                    resources.extend(entries.iter().filter_map(|one| aggregated(one, &group, version)))
+                }
                 None => failed.push(FailedGroup::new(
                     &group,
                     version,
@@ -82,32 +81,20 @@ fn own(row: &Resource) -> ApiResource {
     resource
 }
 
-/// Converts an `APIResourceList`. Returns `None` for any other document, so that it is not mistaken for an
-/// empty group.
-fn from_resource_list(list: &Value, group: &str, version: &str) -> Option<Vec<ApiResource>> {
-    let entries = match &list["resources"] {
-        Value::Array(entries) => entries.as_slice(),
-        Value::Null if list["kind"] == "APIResourceList" => return Some(Vec::new()),
-        _ => return None,
-    };
-    let mut resources = Vec::new();
-    let mut subresources = std::collections::BTreeMap::<&str, Vec<String>>::new();
-    for entry in entries {
-        let name = entry["name"].as_str()?;
-        if let Some((parent, subresource)) = name.split_once('/') {
-            subresources.entry(parent).or_default().push(subresource.to_owned());
-            continue;
-        }
-        let verbs: Vec<&str> =
-            entry["verbs"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-        let (name, kind) = (GroupVersionResource::new(group, version, name), entry["kind"].as_str());
-        resources.push(ApiResource::new(name, kind.unwrap_or_default(), entry["namespaced"] == true, &verbs));
+/// Converts an aggregated discovery entry. Returns `None` for one that only holds subresources.
+fn aggregated(entry: &Value, group: &str, version: &str) -> Option<ApiResource> {
+    let items = |field: &str| entry[field].as_array().into_iter().flatten();
+    let verbs: Vec<&str> = items("verbs").filter_map(Value::as_str).collect();
+    let kind = entry["responseKind"]["kind"].as_str().unwrap_or_default();
+    if kind.is_empty() && verbs.is_empty() {
+        return None;
     }
-    for one in &mut resources {
-        one.aggregated = true;
-        one.subresources = subresources.remove(one.resource.resource.as_str()).unwrap_or_default();
-    }
-    Some(resources)
+    let name = GroupVersionResource::new(group, version, entry["resource"].as_str()?);
+    let mut resource = ApiResource::new(name, kind, entry["scope"] == "Namespaced", &verbs);
+    resource.aggregated = true;
+    resource.subresources =
+        items("subresources").filter_map(|one| one["subresource"].as_str().map(str::to_owned)).collect();
+    Some(resource)
 }
 
 fn encode(discovery: Discovery) -> wire::DiscoverResponse {

@@ -56,6 +56,10 @@ async fn echo_request(mut request: Request<Incoming>, connection: usize) -> http
     let published = match path.as_str() {
         "/apis/behind.io/v1" => json!({"resources": [{"name": "things", "kind": "Thing", "verbs": ["get"]},
             {"name": "workers/load", "kind": "Load", "verbs": ["get"]}]}),
+        "/apis" if echoed["headers"]["accept"].to_string().contains("APIGroupDiscoveryList") => {
+            let version = json!({"version": "v2", "resources": [{"resource": "jobs", "verbs": ["get"]}]});
+            json!({"items": [{"metadata": {"name": "behind.io"}, "versions": [version]}]})
+        }
         "/openapi/v3" => {
             let url = json!({"serverRelativeURL": "/openapi/v3/apis/behind.io/v1?hash=ABC"});
             json!({"paths": {"apis/behind.io/v1": url, "apis/apps/v1": url, "apis/other.io/v1": url}})
@@ -272,6 +276,26 @@ async fn a_group_is_in_discovery_and_in_openapi_as_soon_as_it_is_available() {
     assert!(merged["definitions"]["io.k8s.api.core.v1.Pod"].is_object());
     let protocol = &merged["definitions"]["io.k8s.api.core.v1.ContainerPort"]["properties"]["protocol"];
     assert_eq!(protocol["enum"], json!(["SCTP", "TCP", "UDP"]));
+}
+
+#[tokio::test]
+async fn an_extension_server_may_publish_only_aggregated_discovery() {
+    let cluster = Cluster::start().await;
+    behind(&cluster).await;
+    let mut admin = cluster.admin().await;
+    let mut second = admin.get(&format!("{SERVICES}/v1.behind.io")).await.json();
+    second["metadata"] = json!({"name": "v2.behind.io"});
+    second["spec"]["version"] = "v2".into();
+    admin.create(SERVICES, &second).await;
+    let mut admin =
+        admin.with("accept", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList");
+    let resources = json!([{"resource": "jobs", "responseKind": {}, "verbs": ["get"]}]);
+    let expected = json!({"version": "v2", "resources": resources, "freshness": "Current"});
+    wait_for("the resources of v2", async || {
+        let groups = admin.get("/apis").await.json();
+        groups["items"].as_array().unwrap().iter().any(|group| group["versions"][0] == expected)
+    })
+    .await;
 }
 
 #[tokio::test]
