@@ -24,7 +24,6 @@ use k8s_openapi::{
 };
 use serde_json::json;
 
-use super::nodes::no_node;
 use crate::joining::{CONTROL_PLANE, SERVER_LEASE};
 
 /// The owners of the cluster's addresses.
@@ -59,7 +58,7 @@ pub(super) async fn claim(
         ranges: services.filter_map(|range| range.parse().ok()).chain(pod_ranges.iter().copied()).collect(),
     };
     let Some(own) = owners.nodes.iter().find(|node| refs::name(*node) == name) else {
-        return Ok(Some(no_node(name)));
+        return Ok(Some(format!("the cluster has no node {name}")));
     };
     if let Some(why) = owners.denial_reason(own, &requested, source) {
         return Ok(Some(why));

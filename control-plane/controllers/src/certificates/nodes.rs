@@ -36,12 +36,8 @@ pub(super) async fn denial_reason(
     let is_in = |group: &str| object.spec.groups.iter().flatten().any(|of| of == group);
     if is_in(NODE_TOKENS) {
         reserve(client, &joining(name, request, is_in(SERVER_TOKENS))).await
-    } else if object.spec.username.as_ref() == Some(&request.subject.common_name) {
-        // The node is renewing its own certificate, which requires its Node to exist. An agent whose Node was
-        // deleted recreates it, unless the node is recorded as having left the cluster.
-        let node = client.all::<Node>().get_opt(name).await?;
-        Ok(node.is_none().then(|| no_node(name)))
     } else {
+        // A renewal needs no Node, which a node could recreate. The authorizer denies a node that has left.
         Ok(None)
     }
 }
@@ -96,8 +92,4 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
     let Some(left) = left else { return Ok(None) };
     if_found(client.delete_seen(&*left).await)?;
     Ok(None)
-}
-
-pub(super) fn no_node(name: &str) -> String {
-    format!("the cluster has no node {name}")
 }

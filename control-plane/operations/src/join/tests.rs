@@ -139,7 +139,7 @@ async fn a_node_renews_its_certificates_and_cannot_rejoin_after_leaving() {
     assert!(certificates().iter().zip(&before).all(|(new, old)| new != old));
     client.all::<Node>().get("n1").await.unwrap();
 
-    // Without a Node object, certificate renewal fails until the agent registers again.
+    // Without a Node object, renewal of the serving certificate fails until the agent registers again.
     let admin = Client::new(Arc::new(cluster.server.objects()));
     let mut again = Node::default();
     again.metadata.name = Some("n1".to_owned());
@@ -149,7 +149,8 @@ async fn a_node_renews_its_certificates_and_cannot_rejoin_after_leaving() {
     admin.all::<Node>().delete("n1").await.unwrap();
     let before = certificates();
     assert_error_contains(maintenance.renew(after(250)).await, "the cluster has no node n1");
-    assert_eq!(certificates(), before);
+    let [of_client, of_server] = certificates();
+    assert!(of_client != before[0] && of_server == before[1]);
     client.create(&again).await.unwrap();
     maintenance.renew(after(250)).await.unwrap();
 
