@@ -146,22 +146,21 @@ struct Position {
 
 impl Position {
     fn parse(options: &ListOptions) -> Result<Self, Status> {
-        let version = parse_version(&options.resource_version)?;
         let invalid = |field: &str, value: &str, why: &str| {
             let cause = Cause::invalid(field, &value.into(), why);
             Err(Status::invalid("meta.k8s.io", "ListOptions", "", vec![cause]))
         };
         if !options.continue_token.is_empty() {
-            if version.is_some_and(|v| v != 0) {
+            let token = Token::parse(&options.continue_token)?;
+            if !matches!(options.resource_version.as_str(), "" | "0") {
                 return Err(Status::bad_request(
                     "specifying resource version is not allowed when using continue",
                 ));
             }
-            let token = Token::parse(&options.continue_token)?;
             let at = if token.rv < 0 { ListRevision::Newest } else { ListRevision::Exactly(token.rv) };
             return Ok(Self { at, start: token.start, remaining: token.remaining.filter(|_| token.rv > 0) });
         }
-        let at = match (options.resource_version_match.as_str(), version) {
+        let at = match (options.resource_version_match.as_str(), parse_version(&options.resource_version)?) {
             ("", None) => ListRevision::Newest,
             ("", Some(0)) => ListRevision::NotOlderThan(0),
             // As upstream, a resource version means "exact" with a limit, and "not older than" without one.

@@ -116,6 +116,14 @@ async fn bad_positions_are_refused() {
     for (options, code) in [
         (ListOptions { continue_token: "%%%".into(), ..Default::default() }, 400),
         (ListOptions { resource_version: "abc".into(), ..Default::default() }, 422),
+        (
+            ListOptions {
+                resource_version: "abc".into(),
+                continue_token: "%%%".into(),
+                ..Default::default()
+            },
+            400,
+        ),
         (ListOptions { resource_version_match: "Exact".into(), ..Default::default() }, 422),
     ] {
         assert_eq!(world.list("configmaps", options.clone()).await.unwrap_err().code, code, "{options:?}");
