@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Returns the representations that a resource supports.
-pub(super) fn offer(context: &Context, row: &Resource) -> Offer {
+fn offer(context: &Context, row: &Resource) -> Offer {
     // A subresource that can be updated returns the object itself or a Scale.
     let subresource = row.subresource(&context.what.subresource);
     let has_rows = subresource.is_none_or(|sub| sub.verbs.iter().any(|verb| verb == "update"));

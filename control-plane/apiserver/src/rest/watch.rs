@@ -14,8 +14,8 @@ use super::{
     Handler, cbor,
     form::Form,
     frames::{FrameFormat, Frames},
-    negotiate::{self, Encoding, Representation},
-    object, options,
+    negotiate::{self, Encoding, Offer, Representation},
+    options,
 };
 use crate::{
     context::Context,
@@ -36,7 +36,8 @@ pub async fn watch(
 ) -> Reply {
     let row = authorized.row();
     if wanted.encoding == Encoding::Yaml {
-        return Err(negotiate::not_acceptable(object::offer(context, row), ";stream=watch"));
+        // Even custom resources can be watched in protobuf, as metadata.
+        return Err(negotiate::not_acceptable(Offer { protobuf: true, ..Offer::default() }, ";stream=watch"));
     }
     let options::Watch { options, from_now } = options::watch(&context.query)?;
     let lifetime = lifetime(context)?;

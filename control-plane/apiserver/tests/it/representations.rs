@@ -100,6 +100,20 @@ async fn cached_protobuf_lists_equal_the_encoding_of_the_json_list() {
 }
 
 #[tokio::test]
+async fn a_custom_resource_watch_in_yaml_is_offered_protobuf() {
+    let cluster = Cluster::start().await;
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let definition = json!({"metadata": {"name": "ships.a.io"}, "spec": {"group": "a.io", "scope": "Cluster",
+        "names": {"plural": "ships", "kind": "Ship"}, "versions": [version]}});
+    let mut admin = cluster.admin().await;
+    admin.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
+    wait_for("the CRD", async || admin.get("/apis/a.io/v1/ships").await.code == 200).await;
+    let refused = admin.with("accept", "application/yaml").get("/apis/a.io/v1/ships?watch=true").await;
+    assert_eq!(refused.code, 406);
+    assert!(String::from_utf8_lossy(&refused.body).contains("protobuf;stream=watch"));
+}
+
+#[tokio::test]
 async fn a_watch_in_protobuf_frames_its_events() {
     let cluster = Cluster::start().await;
     let mut plain = cluster.admin().await;
