@@ -58,6 +58,7 @@ const PARTS: &[(&str, &str, Suite)] = &[
     ("parity", "containerd parity", Tests("test(nightly::parity::)")),
     ("kubelet", "containerd parity", Tests("test(nightly::kubelet::)")),
     ("controllers", "parity", Tests("test(nightly::controller_manager::)")),
+    ("updates", "parity", Tests("test(nightly::api_server::)")),
     ("upstream", "upstream", Tests("test(nightly::upstream::)")),
     // This must follow all other filters. It ensures that every test has a part.
     ("other", "machines software", Tests("all()")),

@@ -10,5 +10,5 @@ def tls(identity):
     return context
 
 
-def connect(timeout_s):
-    return http.client.HTTPSConnection(*ADDRESS, context=tls("/run/admin"), timeout=timeout_s)
+def connect(timeout_s, port=ADDRESS[1]):
+    return http.client.HTTPSConnection(ADDRESS[0], port, context=tls("/run/admin"), timeout=timeout_s)

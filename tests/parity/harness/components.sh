@@ -85,9 +85,8 @@ kontiki_server() {
 	user /run/admin /O=system:masters/CN=admin
 }
 
-upstream_control_plane() {
-	new_ca
-	openssl genrsa -out $PKI/sa.key 2048
+upstream_api_server() {
+	openssl genrsa -out /run/sa.key 2048
 	issue /run/server /CN=kube-apiserver IP:192.0.2.1,IP:127.0.0.1,IP:10.96.0.1,DNS:kubernetes.default.svc
 	user /run/admin /O=system:masters/CN=admin
 
@@ -96,18 +95,22 @@ upstream_control_plane() {
 	daemon kube-apiserver kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address 192.0.2.1 \
 		--tls-cert-file /run/server.crt --tls-private-key-file /run/server.key --client-ca-file $PKI/ca.crt \
 		--kubelet-client-certificate /run/admin.crt --kubelet-client-key /run/admin.key \
-		--service-account-key-file $PKI/sa.key --service-account-signing-key-file $PKI/sa.key \
+		--service-account-key-file /run/sa.key --service-account-signing-key-file /run/sa.key \
 		--service-account-issuer https://kubernetes.default.svc.cluster.local --service-cluster-ip-range $SERVICE_CIDRS \
 		--authorization-mode Node,RBAC --enable-admission-plugins NodeRestriction --allow-privileged --feature-gates $GATES
 	started kube-apiserver api /readyz
+}
 
+upstream_control_plane() {
+	new_ca
+	upstream_api_server
 	# Client-side throttling would only make cases slower.
 	local common=(--secure-port 0 --leader-elect=false --kube-api-qps 1000 --kube-api-burst 1000 --feature-gates "$GATES")
 	user /run/scheduler /CN=system:kube-scheduler
 	daemon kube-scheduler kube-scheduler --kubeconfig /run/scheduler.kubeconfig "${common[@]}"
 	user /run/controllers /CN=system:kube-controller-manager
 	daemon kube-controller-manager kube-controller-manager --kubeconfig /run/controllers.kubeconfig "${common[@]}" \
-		--use-service-account-credentials --root-ca-file $PKI/ca.crt --service-account-private-key-file $PKI/sa.key \
+		--use-service-account-credentials --root-ca-file $PKI/ca.crt --service-account-private-key-file /run/sa.key \
 		--cluster-signing-cert-file $PKI/ca.crt --cluster-signing-key-file $PKI/ca.key --flex-volume-plugin-dir /run/volume-plugins \
 		--allocate-node-cidrs --cluster-cidr $POD_CIDRS --service-cluster-ip-range $SERVICE_CIDRS
 	started kube-controller-manager api /api/v1/namespaces/default/serviceaccounts/default
@@ -214,4 +217,14 @@ controller_pair() {
 		--root-ca-file $PKI/ca.crt --service-account-private-key-file $PKI/sa.key
 	daemon ours "$KONTIKI" server --data-dir /var/lib/ours --listen 127.0.0.1:6002 --controllers $controllers "${common[@]}"
 	started ours curl --silent --fail --insecure https://127.0.0.1:6002/readyz
+}
+
+# Starts a Kontiki server on port 6002, and kube-apiserver with the same CA. Neither has controllers.
+api_server_pair() {
+	dual_stack
+	daemon ours "$KONTIKI" server --data-dir /var/lib/cluster --listen 192.0.2.1:6002 --advertise 192.0.2.1 --no-plugins \
+		--cluster-cidr $POD_CIDRS --service-cidr $SERVICE_CIDRS --audit-log-path /dev/null --backup-interval 0 \
+		--disable ingress,servicelb,local-storage,dns,history,monitoring,console
+	started ours curl --silent --fail --insecure https://192.0.2.1:6002/readyz
+	upstream_api_server
 }

@@ -125,6 +125,7 @@ kubelet)
 	upstream_node
 	;;
 controllers) controller_pair ;;
+apiservers) api_server_pair ;;
 *) die "unknown layout: $layout" ;;
 esac
 "$@"

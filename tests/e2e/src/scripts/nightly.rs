@@ -152,6 +152,16 @@ mod controller_manager {
     }
 }
 
+mod api_server {
+    use super::*;
+
+    #[test]
+    fn updates_have_the_results_of_kube_apiserver() -> anyhow::Result<()> {
+        require!(Root, Program("curl"), Peer("reference/bin"));
+        run(&mut Command::new(source("../parity/updates/run.py")))
+    }
+}
+
 mod console {
     use super::*;
 
