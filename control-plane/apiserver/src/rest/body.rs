@@ -195,8 +195,10 @@ fn check_duplicates(decoded: schema::Decoded, validation: FieldValidation) -> Re
 /// to YAML if that fails, because a body that starts with a brace may still contain comments, unquoted
 /// strings or trailing commas.
 pub fn apply_patch(body: &[u8], validation: FieldValidation) -> Result<Decoded, Status> {
+    // Duplicate keys are reported by line, which only the YAML parser can do.
     if body.trim_ascii_start().starts_with(b"{")
         && let Ok(decoded) = schema::parse_json(body)
+        && (decoded.duplicates.is_empty() || parse_yaml(body, DuplicateKeyPolicy::LastWins).is_err())
     {
         return check_duplicates(decoded, validation);
     }
@@ -330,6 +332,13 @@ mod tests {
         for body in ["{", r#"{"a": 1, "a": 2}"#, r#"{"a": 1, "a": 2,}"#, &r#"{"a":"#.repeat(100_000)] {
             assert_eq!(applied(body).unwrap_err().code, 400);
         }
+    }
+
+    #[test]
+    fn duplicate_keys_of_a_json_apply_patch_are_reported_by_line() {
+        let warned = apply_patch(b"{\n\t\"a\": 1,\n\t\"a\": 2\n}", FieldValidation::Warn).unwrap();
+        assert_eq!(warned.warnings, [r#"line 3: key "a" already set in map"#]);
+        assert_eq!(warned.value, json!({"a": 2}));
     }
 
     #[test]
