@@ -108,7 +108,10 @@ fn identify(kind: &GroupVersionKind, body: &mut Value) -> Result<(), Status> {
     let declared = |fields: &serde_json::Map<String, Value>, key: &str| {
         fields.get(key).and_then(Value::as_str).filter(|s| !s.is_empty()).map(str::to_owned)
     };
-    if let Some(version) = declared(fields, "apiVersion").filter(|v| *v != expected) {
+    // The core group may be spelled out as an empty one, as in `/v1`.
+    let is_other =
+        |version: &String| *version != expected && *version != format!("{}/{}", kind.group, kind.version);
+    if let Some(version) = declared(fields, "apiVersion").filter(is_other) {
         return Err(Status::bad_request(format!(
             "the API version in the data ({version}) does not match the expected API version ({expected})"
         )));

@@ -114,6 +114,7 @@ async fn bodies_must_agree_with_the_request() {
         let status = refused(&world, "configmaps", body).await;
         assert_eq!((status.code, status.message.as_str()), (400, message));
     }
+    world.create("configmaps", json!({"apiVersion": "/v1", "metadata": {"name": "d"}})).await.unwrap();
     world.create("configmaps", json!({"metadata": {"name": "c", "resourceVersion": "none"}})).await.unwrap();
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     let status = world.update_at(&at("configmaps", "a"), config_map("b", json!({}))).await.unwrap_err();
