@@ -4,16 +4,33 @@
 
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use expressions::{Check, Decision};
 use parking_lot::RwLock;
 use registry::{Caller, outbound::Authorization};
 
-use super::{Decision as Verdict, rbac};
+use super::{
+    Decision as Verdict,
+    chain::{Chain, Step},
+    rbac,
+};
 use crate::{authn::MASTERS, request::Attributes};
 
-/// An RBAC-only authorizer. The registry owns this authorizer, so it must not hold a reference back to the
-/// registry.
-pub struct ByRoles(pub(super) Arc<RwLock<rbac::Policy>>);
+/// An authorizer that evaluates only RBAC and `AlwaysAllow`. The registry owns this authorizer, so it must not
+/// hold a reference back to the registry.
+pub struct ByRoles {
+    pub(super) policy: Arc<RwLock<rbac::Policy>>,
+    pub(super) chain: Arc<ArcSwap<Chain>>,
+}
+
+impl ByRoles {
+    /// Whether the chain has `AlwaysAllow`, and no webhook can deny a request before it.
+    fn allows_all(&self) -> bool {
+        let chain = self.chain.load();
+        let last = chain.0.iter().find(|step| matches!(step, Step::AlwaysAllow | Step::Webhook(_)));
+        matches!(last, Some(Step::AlwaysAllow))
+    }
+}
 
 impl Authorization for ByRoles {
     fn decide(&self, caller: &Caller, check: &Check<'_>, verb: &str) -> Decision {
@@ -29,7 +46,7 @@ impl Authorization for ByRoles {
                 ..Caller::default()
             },
         };
-        if caller.groups.iter().any(|group| group == MASTERS) {
+        if caller.groups.iter().any(|group| group == MASTERS) || self.allows_all() {
             return Decision { allowed: true, ..Decision::default() };
         }
         let what = match &check.path {
@@ -47,12 +64,37 @@ impl Authorization for ByRoles {
                 ..Attributes::default()
             },
         };
-        match self.0.read().authorize(&caller, &what) {
+        match self.policy.read().authorize(&caller, &what) {
             Verdict::Allow(reason) => Decision { allowed: true, reason, error: None },
             Verdict::NoOpinion(reason)
             | Verdict::Deny(reason)
             | Verdict::Departed(reason)
+            | Verdict::DeniedOnError(reason)
             | Verdict::Failed(reason) => Decision { allowed: false, reason, error: None },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Unused;
+
+    impl expressions::Authorizer for Unused {
+        fn authorize(&self, _: &Check<'_>, _: &str) -> Decision {
+            Decision::default()
+        }
+    }
+
+    #[test]
+    fn always_allow_also_applies_during_admission() {
+        for (last, expected) in [(Step::AlwaysAllow, true), (Step::AlwaysDeny, false)] {
+            let chain = Arc::new(ArcSwap::from_pointee(Chain(vec![Step::Rbac, last])));
+            let authorizer = ByRoles { policy: Arc::default(), chain };
+            let decision =
+                authorizer.decide(&Caller::new("ann", &[]), &Check::resource(&Unused, "", "pods"), "get");
+            assert_eq!(decision.allowed, expected);
         }
     }
 }

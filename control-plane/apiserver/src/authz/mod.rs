@@ -125,7 +125,7 @@ impl Authorizer {
 
     /// Returns an authorizer for admission policy expressions that shares this RBAC policy.
     pub fn for_expressions(&self) -> expressions::ByRoles {
-        expressions::ByRoles(Arc::clone(&self.policy))
+        expressions::ByRoles { policy: Arc::clone(&self.policy), chain: Arc::clone(&self.chain) }
     }
 
     /// Authorizes a request. Waits only if a webhook must be called. Reading an object's past state also
