@@ -31,6 +31,9 @@ fn write_options() -> WriteOptions {
 pub async fn ensure(registry: &Registry) -> Result<(), Status> {
     registry.ready().await?;
     for object in objects::all(registry.options()) {
+        if object["kind"] == "ServiceCIDR" {
+            add_second_family(registry, &object).await?;
+        }
         create_missing(registry, object).await?;
     }
     let apis = registry.options().apis;
@@ -60,6 +63,27 @@ pub async fn restore(registry: &Registry) -> Result<(), Status> {
         servers::create_absent(registry, object).await?;
     }
     Ok(())
+}
+
+/// Extends the default ServiceCIDR of a single-stack cluster that was restarted as dual stack.
+async fn add_second_family(registry: &Registry, wanted: &Value) -> Result<(), Status> {
+    let cidrs = &wanted["spec"]["cidrs"];
+    if cidrs.get(1).is_none() {
+        return Ok(());
+    }
+    let target = target_of(registry, wanted)?;
+    let mut stored: Value = match registry.get(&target, "").await {
+        Err(status) if status.is(Reason::NotFound) => return Ok(()),
+        found => api::json::from_slice(&found?).unwrap_or_default(),
+    };
+    if stored["spec"]["cidrs"] != json!([cidrs[0]]) {
+        return Ok(());
+    }
+    stored["spec"]["cidrs"] = cidrs.clone();
+    // Other servers may be making the same change, so the update is unconditional.
+    crate::tree::take(&mut stored, &["metadata", "resourceVersion"]);
+    let written = registry.update(&Caller::server(), &target, stored, &write_options()).await;
+    unless_refused(&target.name, written.map(drop))
 }
 
 /// Creates a default role or binding, or adds the rules and subjects that this version needs.

@@ -464,3 +464,16 @@ async fn deleted_system_objects_are_restored() {
         assert!(registry.get(&target, "").await.is_ok(), "{plural}");
     }
 }
+
+#[tokio::test]
+async fn the_default_service_cidr_gains_only_a_second_family() {
+    let (v4, v6, other) = ("10.9.0.0/24", "fd00::/112", "10.8.0.0/24");
+    for (stored, expected) in [(v4, json!([v4, v6])), (other, json!([other]))] {
+        let service_cidrs = [v4, v6].map(|cidr| cidr.parse().unwrap()).into();
+        let world = with_options(Options { service_cidrs, ..Options::default() }).await;
+        let default = json!({"metadata": {"name": "kubernetes"}, "spec": {"cidrs": [stored]}});
+        world.create("servicecidrs", default).await.unwrap();
+        registry::bootstrap::ensure(&world.registry).await.unwrap();
+        assert_eq!(world.get("servicecidrs", "kubernetes").await.unwrap()["spec"]["cidrs"], expected);
+    }
+}
