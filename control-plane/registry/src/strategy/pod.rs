@@ -185,11 +185,13 @@ fn keep_observed_generations(old: &Value, new: &mut Value) {
 }
 
 /// Preserves the pod status fields that name its ResourceClaims, which older clients drop on update. Without
-/// them, those claims could never be released.
+/// them, those claims could never be released. An empty list clears its field.
 fn keep_claim_statuses(old: &Value, new: &mut Value) {
     for field in ["resourceClaimStatuses", "extendedResourceClaimStatus"] {
         if new["status"][field].is_null() {
             copy(old, new, &["status", field]);
+        } else if new["status"][field].as_array().is_some_and(Vec::is_empty) {
+            take(new, &["status", field]);
         }
     }
 }

@@ -9,6 +9,7 @@ use api::{
 };
 use serde_json::Value;
 
+use super::facet::Facet;
 use crate::{
     Resource,
     catalog::WriteRule,
@@ -101,6 +102,21 @@ pub(super) fn keep_managers_reset(row: &Resource, object: &mut Value) {
         && !row.is_custom()
     {
         entries.push(serde_json::json!({}));
+    }
+}
+
+/// The pod status field that an empty list clears, whereas omitting it keeps its value.
+const CLAIM_STATUSES: [&str; 2] = ["status", "resourceClaimStatuses"];
+
+/// Returns a function that restores a pod's empty list of claim statuses after decoding has dropped it.
+pub(super) fn claims_reset(row: &Resource, facet: Facet, object: &Value) -> impl FnOnce(&mut Value) + use<> {
+    let [status, field] = CLAIM_STATUSES;
+    let is_pod_status = facet == Facet::Status && row.group.is_empty() && row.kind == "Pod";
+    let is_reset = is_pod_status && object[status][field].as_array().is_some_and(Vec::is_empty);
+    move |decoded: &mut Value| {
+        if is_reset {
+            set(decoded, &CLAIM_STATUSES, Value::Array(Vec::new()));
+        }
     }
 }
 

@@ -139,6 +139,7 @@ impl Patcher<'_> {
             return Err(Status::bad_request(format!("the spec replicas field {path:?} cannot be empty")));
         }
         metadata::keep_managers_reset(self.row, &mut patched);
+        let restore_claims_reset = metadata::claims_reset(self.row, self.facet, &patched);
         let applied = matches!(body, PatchBody::Apply { .. });
         let warnings = if applied {
             decode::check(&self.kind, self.schema.as_ref(), &mut patched, FieldValidation::Ignore)?
@@ -152,6 +153,7 @@ impl Patcher<'_> {
             };
             decode::check_patched(&self.kind, self.schema.as_ref(), &mut patched, self.options, refuse)?
         };
+        restore_claims_reset(&mut patched);
         warnings.iter().for_each(|warning| self.options.warn(warning));
         if meta::name(&patched).is_empty() {
             let name = &self.target.name;

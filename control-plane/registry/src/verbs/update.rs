@@ -19,8 +19,10 @@ pub(crate) async fn update(call: Call<'_>, mut body: Value) -> Result<Written, S
     row.require_verb("update")?;
     check_scope(&row, &target.scope.namespace, true)?;
     metadata::keep_managers_reset(&row, &mut body);
+    let restore_claims_reset = metadata::claims_reset(&row, facet, &body);
     let mut warnings =
         decode::check(&facet.kind(&row), facet.schema(&row).as_ref(), &mut body, options.field_validation)?;
+    restore_claims_reset(&mut body);
     metadata::identify(&row, target, &mut body)?;
     warnings.extend(metadata::drop_repeated_owners(&mut body, false));
     warnings.iter().for_each(|warning| options.warn(warning));
