@@ -145,6 +145,9 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         let record = apart.as_ref().and_then(|unparsed| unparsed.managed_fields.as_deref());
         let mut mutated = write.mutate(Operation::Update, Some(&old), new).await?;
         write.check_update(&old, &mut mutated).await?;
+        if matches!(facet, Facet::Main | Facet::Scale) {
+            warnings.extend(row.strategy.warnings(Some(&old), mutated.object()));
+        }
         let is_finished = is_finished(row, mutated.object());
         if is_unchanged(&old, mutated.object())
             && is_same_text(stored_record.as_deref(), record)
@@ -159,11 +162,10 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             return Ok(Attempt::Unchanged(Written { json, warnings, created: false }));
         }
         mutated.unparsed = apart.unwrap_or_default();
-        if matches!(facet, Facet::Main | Facet::Scale) {
-            warnings.extend(row.strategy.warnings(Some(&old), mutated.object()));
-        } else if !row.is_custom() && row.kind == "Pod" {
+        let is_status = facet == Facet::Status && !row.is_custom();
+        if is_status && row.kind == "Pod" {
             warnings.extend(crate::strategy::warnings::of_pod_addresses(&old, mutated.object()));
-        } else if !row.is_custom() && mutated.object()["status"]["loadBalancer"].is_object() {
+        } else if is_status && mutated.object()["status"]["loadBalancer"].is_object() {
             let addresses = ["status.loadBalancer.ingress.*.ip"];
             warnings.extend(crate::strategy::warnings::of_addresses(mutated.object(), &addresses));
         }
