@@ -51,6 +51,22 @@ fn omitted_fields_are_pruned_unless_another_manager_owns_them() {
 }
 
 #[test]
+fn new_list_items_follow_those_of_other_managers() {
+    let containers = |names: &str| -> Value { names.chars().map(|name| json!({"name": name})).collect() };
+    let of = |names: &str| config(json!({"template": {"spec": {"containers": containers(names)}}}));
+    for (live, sent, expected) in [
+        ("ab", "x", "abx"),
+        ("ab", "xb", "axb"),
+        ("ab", "xa", "xab"),
+        ("ab", "ax", "abx"),
+        ("abc", "ba", "bca"),
+    ] {
+        let merged = applied(Some(&of(live)), of(sent), "me", false).unwrap();
+        assert_eq!(merged["spec"]["template"]["spec"]["containers"], containers(expected), "{live} {sent}");
+    }
+}
+
+#[test]
 fn changing_a_field_of_another_manager_conflicts_unless_forced() {
     let live = applied(None, config(json!({"replicas": 3})), "me", false).unwrap();
     let status = applied(Some(&live), config(json!({"replicas": 5})), "you", false).unwrap_err();
@@ -168,6 +184,24 @@ fn a_list_that_names_an_item_twice_is_refused() {
     let why = "failed to create typed patch object (/d; apps/v1, Kind=Deployment): \
         .spec.template.spec.containers[name=\"c\"].env: duplicate entries for key [name=\"MODE\"]";
     assert_eq!((refused.code, refused.message.as_str()), (500, why));
+}
+
+#[test]
+fn a_list_item_without_a_key_is_refused_unless_the_key_has_a_default() {
+    let table = Table::builtin();
+    let ty = table.kind(&GroupVersionKind::new("", "v1", "ServiceAccount")).unwrap();
+    for (mut account, is_accepted) in [
+        (json!({"secrets": [{}]}), false),
+        (json!({"secrets": [{"name": null}]}), true),
+        (json!({"metadata": {"finalizers": [null]}}), false),
+        (json!({"metadata": {"ownerReferences": [null]}}), false),
+        (json!({"metadata": {"ownerReferences": [{}]}}), true),
+        (json!({"imagePullSecrets": [null]}), true),
+    ] {
+        schema::check_applied(table, ty, &mut account, false).unwrap();
+        assert_eq!(apply(table, ty, None, &account, &by("me"), false).is_ok(), is_accepted, "{account}");
+    }
+    applied(None, config(json!({"template": {"spec": {"imagePullSecrets": [{}]}}})), "me", false).unwrap();
 }
 
 #[test]

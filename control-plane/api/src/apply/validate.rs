@@ -1,5 +1,5 @@
-//! Rejects undeclared fields and duplicate list items in an applied configuration, regardless of the
-//! request's `fieldValidation`, because their ownership cannot be tracked.
+//! Rejects undeclared fields, and duplicate or keyless list items, in an applied configuration, regardless of
+//! the request's `fieldValidation`, because their ownership cannot be tracked.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::{
     set::Element,
     walk::{field_type, identity},
 };
-use crate::schema::{ListKind, Shape, Table, TypeId};
+use crate::schema::{Field, ListKind, Shape, Table, TypeId};
 
 /// Returns the first error, prefixed with its field path.
 pub(crate) fn validate(table: &Table, ty: TypeId, value: &Value) -> Result<(), String> {
@@ -40,6 +40,10 @@ fn value_at(table: &Table, ty: TypeId, value: &Value, path: &mut String) -> Resu
             for (at, value) in list.iter().enumerate() {
                 let element = match kind {
                     ListKind::Atomic => Some(Element::Index(at)),
+                    _ if value.is_null() => return Err(format!("{path}: element {at}: may not be null")),
+                    ListKind::Map { keys } if lacks_keys(table, *item, keys, value) => {
+                        return Err(format!("{path}: element {at}: omits all key fields {keys:?}"));
+                    }
                     ListKind::Set => identity(table, *item, None, value),
                     ListKind::Map { keys } => identity(table, *item, Some(keys), value),
                 };
@@ -53,6 +57,16 @@ fn value_at(table: &Table, ty: TypeId, value: &Value, path: &mut String) -> Resu
         _ => {}
     }
     Ok(())
+}
+
+/// Whether a list item has none of its key fields, and none has a default. In built-in types, required keys
+/// and the names of local references default to their zero value.
+fn lacks_keys(table: &Table, item: TypeId, keys: &[String], value: &Value) -> bool {
+    let is_reference = table.get(item).short_name() == "LocalObjectReference";
+    let has_default = |field: &Field| {
+        field.default.is_some() || !table.is_custom() && (is_reference || !field.go.omit_empty)
+    };
+    keys.iter().all(|key| value.get(key).is_none() && !table.field(item, key).is_some_and(has_default))
 }
 
 /// Fails at the first atomic list, map or struct in declared fields. `path` is the location of `value`.

@@ -358,7 +358,7 @@ fn merge_value(table: &Table, ty: Option<TypeId>, live: Value, applied: &Value) 
 }
 
 /// Merges two lists. Applied items keep their applied order. An item found only in `live` stays before the
-/// applied item that it preceded.
+/// shared item that it preceded, and new items follow it.
 fn merged_items(
     table: &Table,
     item: TypeId,
@@ -381,15 +381,17 @@ fn merged_items(
     }
     let mut result = Vec::with_capacity(live.len() + applied.len());
     let mut next_live = 0;
-    for (value, id) in applied.iter().zip(&applied_ids) {
-        let at = places.get(id).copied().filter(|_| id.is_some());
-        if let Some(at) = at {
-            while next_live < at {
-                if !is_applied.contains(&live_ids[next_live]) {
-                    result.push(live[next_live].take());
-                }
-                next_live += 1;
+    let positions: Vec<Option<usize>> =
+        applied_ids.iter().map(|id| places.get(id).copied().filter(|_| id.is_some())).collect();
+    let mut shared = positions.iter().flatten().copied().peekable();
+    for (value, &at) in applied.iter().zip(&positions) {
+        let next_shared = if at.is_some() { shared.next() } else { shared.peek().copied() };
+        let end = next_shared.filter(|at| *at >= next_live).unwrap_or(live.len());
+        while next_live < end {
+            if !is_applied.contains(&live_ids[next_live]) {
+                result.push(live[next_live].take());
             }
+            next_live += 1;
         }
         let base = match at {
             // An admission policy may apply the same key twice.

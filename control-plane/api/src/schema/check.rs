@@ -225,6 +225,10 @@ impl Walk<'_> {
 
     fn list(&mut self, of: TypeId, list: &mut [Value], place: &FieldLocation<'_>) -> Result<(), TypeError> {
         for (at, value) in list.iter_mut().enumerate() {
+            // Server-side apply must see a null item to reject it.
+            if self.keep_zeros && value.is_null() {
+                continue;
+            }
             let inner = FieldLocation { path: place.path.index(at), ..*place };
             self.element(of, value, &inner)?;
         }
