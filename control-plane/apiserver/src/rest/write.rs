@@ -36,7 +36,9 @@ pub async fn write(
             decode(context, row, bytes, &mut options).map(|d| (Write::Create(d.value), d.warnings))?
         }
         "update" => {
-            decode(context, row, bytes, &mut options).map(|d| (Write::Update(d.value), d.warnings))?
+            let decoded = decode(context, row, bytes, &mut options)?;
+            require_name(&context.what.name, &decoded.value)?;
+            (Write::Update(decoded.value), decoded.warnings)
         }
         "patch" => {
             let media = body::media(&context.headers);
@@ -54,6 +56,26 @@ pub async fn write(
     })?;
     context.warnings.lock().extend(written.warnings);
     object::respond(context, row, wanted, written.code, written.json)
+}
+
+/// Rejects an update whose body has no name. Only gRPC clients may leave the name to the request's target.
+fn require_name(name: &str, object: &Value) -> Result<(), Status> {
+    if api::meta::name(object).is_empty() {
+        return Err(Status::bad_request(format!(
+            "the name of the object ({name} based on URL) was undeterminable: name must be provided"
+        )));
+    }
+    Ok(())
+}
+
+/// Rejects an applied configuration without `apiVersion` or `kind`, which only gRPC clients may omit.
+fn require_type(object: &Value) -> Result<(), Status> {
+    let [version, kind] = ["apiVersion", "kind"].map(|key| object[key].as_str().unwrap_or_default());
+    if version.is_empty() || kind.is_empty() {
+        let slash = if version.contains('/') { "" } else { "/" };
+        return Err(Status::bad_request(format!("invalid object type: {slash}{version}, Kind={kind}")));
+    }
+    Ok(())
 }
 
 /// Reports a patch with another UID as invalid, as Kubernetes does. The registry treats the UID as a
@@ -112,6 +134,7 @@ fn read_patch(
                 return Err(invalid_options(Cause::required("fieldManager", "is required for apply patch")));
             }
             let decoded = body::apply_patch(bytes, options.field_validation)?;
+            require_type(&decoded.value)?;
             (PatchBody::Apply { object: decoded.value, force: force.unwrap_or(false) }, decoded.warnings)
         }
         _ => {

@@ -69,8 +69,11 @@ async fn an_object_supports_all_verbs() {
 
 #[tokio::test]
 async fn malformed_requests_get_upstream_status_codes() {
+    const APPLY: &str = "application/apply-patch+yaml";
+    const DEFAULT: &str = "/api/v1/namespaces/default";
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
+    let apply = format!("{DEFAULT}?fieldManager=test");
     let table: Vec<(Method, &str, &str, Vec<u8>, u16)> = vec![
         (Method::GET, "/api/v1/watch/namespaces/default?fieldSelector=metadata.name%3Dx", "", vec![], 400),
         (Method::POST, CONFIG_MAPS, "application/json", b"{".to_vec(), 400),
@@ -85,6 +88,11 @@ async fn malformed_requests_get_upstream_status_codes() {
         (Method::GET, "/api/v1/namespaces/default/bindings/a", "", vec![], 404),
         (Method::GET, "/api/v1/namespaces/default/bindings", "", vec![], 405),
         (Method::PUT, CONFIG_MAPS, "application/json", b"{}".to_vec(), 405),
+        (Method::PUT, DEFAULT, "application/json", b"{}".to_vec(), 400),
+        (Method::PATCH, &apply, APPLY, b"{apiVersion: v1, metadata: {name: default}}".to_vec(), 400),
+        (Method::PATCH, &apply, APPLY, b"{kind: Namespace, metadata: {name: default}}".to_vec(), 400),
+        (Method::PATCH, DEFAULT, MERGE, br#"{"apiVersion": null}"#.to_vec(), 400),
+        (Method::PATCH, DEFAULT, MERGE, br#"{"kind": "Pod"}"#.to_vec(), 422),
         (Method::POST, "/version", "", vec![], 405),
         (Method::PATCH, "/api/v1/namespaces/default", MERGE, br#"{"metadata": {"uid": "x"}}"#.to_vec(), 422),
         (Method::GET, "/api/v1/namespaces/default?export=true", "", vec![], 400),

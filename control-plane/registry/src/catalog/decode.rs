@@ -45,7 +45,16 @@ pub(crate) fn check_patched(
     refuse: impl FnOnce(TypeError) -> Status,
 ) -> Result<Vec<String>, Status> {
     require_custom_kind(kind, schema, patched)?;
-    identify(kind, patched)?;
+    let is_builtin = patched.is_object() && schema.is_some_and(|schema| !schema.table().is_custom());
+    if is_builtin && patched["apiVersion"].is_null() {
+        return Err(Status::bad_request("a patch may not remove the apiVersion"));
+    }
+    match identify(kind, patched) {
+        Err(Status { message, .. }) if is_builtin => {
+            return Err(refuse(TypeError { restoring: message.clone(), message }));
+        }
+        identified => identified?,
+    }
     check_types(kind, schema, patched, options.field_validation, &options.patch_errors).map_err(refuse)
 }
 
