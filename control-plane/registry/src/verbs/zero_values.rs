@@ -8,24 +8,34 @@ use api::{
 };
 use serde_json::{Map, Value};
 
-/// Sets an absent status to its zero value, or adds the counts and flags that it lacks. Generated clients,
+/// Sets an absent status to its zero value, or adds the scalars that it lacks at any depth. Generated clients,
 /// such as Python's, require them.
 pub(super) fn add_status(table: &Table, ty: TypeId, object: &mut Value) {
     let Some(field) = table.field(ty, "status") else { return };
-    match (object.get_mut("status"), &table.get(field.ty).shape) {
-        (Some(Value::Object(status)), Shape::Object { fields, .. }) => {
-            let is_scalar = |field: &&Field| !matches!(table.get(field.ty).shape, Shape::Object { .. });
-            for field in fields.iter().filter(is_scalar) {
-                if let Some(zero) = zero(table, field) {
-                    status.entry(field.name.as_str()).or_insert(zero);
+    if let Some(status) = object.get_mut("status").filter(|status| status.is_object()) {
+        add_scalars(table, field.ty, status);
+    } else if let Some(zero) = zero(table, field) {
+        object["status"] = zero;
+    }
+}
+
+fn add_scalars(table: &Table, ty: TypeId, value: &mut Value) {
+    match (&table.get(ty).shape, value) {
+        (Shape::List { item, .. }, Value::Array(items)) => {
+            items.iter_mut().for_each(|value| add_scalars(table, *item, value));
+        }
+        (Shape::Object { fields, .. }, Value::Object(map)) => {
+            for field in fields {
+                if let Some(value) = map.get_mut(&field.name) {
+                    add_scalars(table, field.ty, value);
+                } else if !matches!(table.get(field.ty).shape, Shape::Object { .. })
+                    && let Some(zero) = zero(table, field)
+                {
+                    map.insert(field.name.clone(), zero);
                 }
             }
         }
-        _ => {
-            if let Some(zero) = zero(table, field) {
-                object["status"] = zero;
-            }
-        }
+        _ => {}
     }
 }
 

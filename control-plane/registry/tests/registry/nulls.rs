@@ -49,6 +49,16 @@ async fn a_condition_written_by_the_server_has_a_null_probe_time() {
 }
 
 #[tokio::test]
+async fn required_fields_deep_in_a_status_get_their_zero_values() {
+    let world = world().await;
+    world.create("pods", pod("p")).await.unwrap();
+    let patch = json!({"status": {"containerStatuses": [{"name": "a"}]}});
+    let patched = world.merge(&at("pods", "p").subresource("status"), patch).await.unwrap();
+    let container = &patched["status"]["containerStatuses"][0];
+    assert_eq!((&container["ready"], &container["restartCount"]), (&json!(false), &json!(0)));
+}
+
+#[tokio::test]
 async fn the_condition_of_a_gated_pod_has_a_transition_time() {
     let mut gated = pod("p");
     gated["spec"]["schedulingGates"] = json!([{"name": "wait"}]);
