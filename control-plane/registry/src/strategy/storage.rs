@@ -258,6 +258,7 @@ impl Strategy for PersistentVolumeClaim {
         if before != after && !is_moved {
             causes.push(Cause::invalid(format!("metadata.annotations.{key}"), &after.into(), IMMUTABLE));
         }
+        immutable("volumeMode", "/spec/volumeMode", old, new, causes);
         let is_bound = text(new, "/status/phase") == "Bound";
         let kept = |object: &Value| {
             let mut spec = object.get("spec").cloned().unwrap_or_default();

@@ -203,7 +203,7 @@ impl Workload {
                 causes.push(Cause::required("spec.selector", ""));
             }
             // An absent selector matches nothing, so it does not match the template's labels either.
-            if !matches!(self.kind, Kind::ReplicationController | Kind::Job) {
+            if self.kind != Kind::ReplicationController {
                 causes.push(Cause::invalid(LABELS, labels, DIFFERENT));
             }
             return;
@@ -335,7 +335,7 @@ pub(super) fn template(kind: Kind, path: &str, template: Option<&Value>, causes:
 }
 
 fn strategy_type(object: &Value, field: &str, words: &[&str], causes: &mut Vec<Cause>) {
-    one_of(&format!("spec.{field}.type"), object.at(&format!("/spec/{field}/type")), words, causes);
+    one_of(&format!("spec.{field}"), object.at(&format!("/spec/{field}/type")), words, causes);
 }
 
 /// Protects the fields that a removed API version could store only in a ReplicationController's annotations.

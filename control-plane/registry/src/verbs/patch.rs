@@ -95,7 +95,9 @@ fn reads(body: &PatchBody) -> Reads {
     };
     let ignores_spec =
         patch.keys().all(|key| matches!(key.as_str(), "apiVersion" | "kind" | "metadata" | "status"));
-    if ignores_spec { Reads::Facet } else { Reads::Spec }
+    // Labels can default to those of a pod template.
+    let has_labels = patch.get("metadata").is_some_and(|metadata| metadata.get("labels").is_some());
+    if ignores_spec && !has_labels { Reads::Facet } else { Reads::Spec }
 }
 
 /// Returns the 422 error for a patch that produces a wrong type or unknown fields. `bad_value` is the patch

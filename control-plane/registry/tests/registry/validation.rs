@@ -88,6 +88,17 @@ async fn run(script: &str) {
 }
 
 #[tokio::test]
+async fn a_status_patch_that_removes_the_labels_of_a_job_restores_the_defaults() {
+    let world = world().await;
+    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "a"}]});
+    let job = json!({"metadata": {"name": "j"}, "spec": {"template": {"spec": pod}}});
+    world.create("jobs", job).await.unwrap();
+    let patch = json!({"metadata": {"labels": null}});
+    let patched = world.merge(&at("jobs", "j").subresource("status"), patch).await.unwrap();
+    assert_eq!(patched["metadata"]["labels"]["job-name"], "j");
+}
+
+#[tokio::test]
 async fn a_job_that_shrank_may_discard_completed_indexes() {
     let world = world().await;
     let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "a"}]});
