@@ -5,10 +5,6 @@
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::autoscaling::v2::{HPAScalingPolicy, HPAScalingRules, HorizontalPodAutoscalerBehavior};
 
-/// How long recommendations and scaling events are retained. Equals the longest stabilization window that the
-/// API accepts.
-const HISTORY_RETENTION: SignedDuration = SignedDuration::from_secs(3600);
-
 /// Recent recommendations and scaling events.
 #[derive(Debug, Default)]
 pub(super) struct History {
@@ -65,10 +61,22 @@ impl History {
         }
     }
 
-    /// Records a scaling event.
-    pub(super) fn record_scale_event(&mut self, from: i32, to: i32, now: Timestamp) {
-        let changes = if to > from { &mut self.added } else { &mut self.removed };
-        remember(changes, now, (to - from).abs());
+    /// Records a scaling event, unless the autoscaler has no `behavior` with policies that count it.
+    pub(super) fn record_scale_event(
+        &mut self,
+        behavior: Option<&HorizontalPodAutoscalerBehavior>,
+        from: i32,
+        to: i32,
+        now: Timestamp,
+    ) {
+        let Some(behavior) = behavior else { return };
+        let (changes, rules) = if to > from {
+            (&mut self.added, Rules::up(behavior))
+        } else {
+            (&mut self.removed, Rules::down(behavior, SignedDuration::ZERO))
+        };
+        let longest = rules.policies.iter().map(|policy| policy.period_seconds).max().unwrap_or(0);
+        remember(changes, SignedDuration::from_secs(longest.into()), now, (to - from).abs());
     }
 
     fn since(&self, window: SignedDuration, now: Timestamp) -> impl Iterator<Item = i32> {
@@ -87,9 +95,13 @@ impl History {
     }
 }
 
-fn remember(list: &mut Vec<(Timestamp, i32)>, now: Timestamp, number: i32) {
-    list.retain(|(at, _)| now.duration_since(*at) <= HISTORY_RETENTION);
-    list.push((now, number));
+/// Adds an entry in place of one that is older than `retention`, if any. As in Kubernetes, a policy with a long
+/// period therefore counts only some of the earlier scaling in the opposite direction.
+fn remember(list: &mut Vec<(Timestamp, i32)>, retention: SignedDuration, now: Timestamp, number: i32) {
+    match list.iter().rposition(|(at, _)| now.duration_since(*at) > retention) {
+        Some(outdated) => list[outdated] = (now, number),
+        None => list.push((now, number)),
+    }
 }
 
 /// The scaling rules for one direction, with defaults applied.
@@ -100,6 +112,14 @@ struct Rules {
 }
 
 impl Rules {
+    fn up(behavior: &HorizontalPodAutoscalerBehavior) -> Self {
+        Self::new(behavior.scale_up.as_ref(), SignedDuration::ZERO, &[("Pods", 4), ("Percent", 100)])
+    }
+
+    fn down(behavior: &HorizontalPodAutoscalerBehavior, window: SignedDuration) -> Self {
+        Self::new(behavior.scale_down.as_ref(), window, &[("Percent", 100)])
+    }
+
     /// Fills unset fields with the API defaults. `policies` lists the type and value of each default policy.
     fn new(rules: Option<&HPAScalingRules>, window: SignedDuration, policies: &[(&str, i32)]) -> Self {
         let seconds = rules.and_then(|rules| rules.stabilization_window_seconds);
@@ -154,7 +174,9 @@ pub(super) fn settle(
         None => normalize_default(bounds, wanted, history, downscale, now),
         Some(behavior) => normalize_with_behavior(behavior, bounds, wanted, history, downscale, now),
     };
-    remember(&mut history.recommended, now, wanted);
+    let longest =
+        behavior.map_or(downscale, |own| Rules::up(own).window.max(Rules::down(own, downscale).window));
+    remember(&mut history.recommended, longest, now, wanted);
     settled
 }
 
@@ -196,8 +218,7 @@ fn normalize_with_behavior(
     now: Timestamp,
 ) -> NormalizedReplicas {
     let Bounds { current, min, max } = bounds;
-    let up = Rules::new(behavior.scale_up.as_ref(), SignedDuration::ZERO, &[("Pods", 4), ("Percent", 100)]);
-    let down = Rules::new(behavior.scale_down.as_ref(), downscale, &[("Percent", 100)]);
+    let (up, down) = (Rules::up(behavior), Rules::down(behavior, downscale));
     let lowest = history.since(up.window, now).fold(wanted, i32::min);
     let highest = history.since(down.window, now).fold(wanted, i32::max);
     let stable = current.max(lowest).min(highest);
@@ -236,7 +257,7 @@ mod tests {
             let got = settle(behavior.as_ref(), bounds, *wanted, &mut history, DOWNSCALE, at(*seconds));
             reasons = (got.stable.0, got.limit.0);
             if got.replicas != current {
-                history.record_scale_event(current, got.replicas, at(*seconds));
+                history.record_scale_event(behavior.as_ref(), current, got.replicas, at(*seconds));
                 current = got.replicas;
             }
         }
@@ -259,7 +280,7 @@ mod tests {
         let down = json!({"scaleDown": {"stabilizationWindowSeconds": 0, "policies": [policy]}});
         check(down, 200, &[(1, 3)], (3, "ReadyForNewScale", "DesiredWithinRange"));
         let mut history = History::default();
-        (0..2).for_each(|_| history.record_scale_event(i32::MAX, 1, at(0)));
+        (0..2).for_each(|_| history.record_scale_event(Some(&Default::default()), i32::MAX, 1, at(0)));
         assert_eq!(history.size_before(60, 1, at(1)), i32::MAX);
     }
 
@@ -281,6 +302,27 @@ mod tests {
         check(down("Min"), 10, &[(1, 2)], (8, "ReadyForNewScale", "ScaleDownLimit"));
         check(down("Disabled"), 10, &[(1, 2)], (10, "ReadyForNewScale", "ScaleDownLimit"));
         check(json!({}), 3, &[(1, 20)], (7, "ReadyForNewScale", "ScaleUpLimit"));
+    }
+
+    #[test]
+    fn history_is_kept_only_for_the_rules_in_effect() {
+        let policy = json!({"type": "Pods", "value": 2, "periodSeconds": 600});
+        let down = json!({"scaleDown": {"stabilizationWindowSeconds": 0, "policies": [policy]}});
+        check(down, 2, &[(1, 20), (17, 20), (33, 2)], (4, "ReadyForNewScale", "ScaleDownLimit"));
+        let mut history = History::default();
+        history.record_scale_event(None, 2, 4, at(0));
+        assert_eq!(history.size_before(60, 4, at(1)), 4);
+        for (seconds, wanted) in [(0, 9), (400, 4)] {
+            settle(
+                None,
+                Bounds { current: 4, min: 2, max: 20 },
+                wanted,
+                &mut history,
+                DOWNSCALE,
+                at(seconds),
+            );
+        }
+        assert_eq!(history.recommended, [(at(400), 4)]);
     }
 
     #[test]

@@ -181,7 +181,7 @@ impl Controller {
             Decision::Stay | Decision::Unknown => Ok(()),
         };
         if let (Decision::Scale(to, _), Ok(())) = (&decision, &outcome) {
-            history.record_scale_event(size.wanted, *to, report.now);
+            history.record_scale_event(autoscaler.spec.behavior.as_ref(), size.wanted, *to, report.now);
         }
         report.settle(size.wanted, &decision, outcome);
     }
