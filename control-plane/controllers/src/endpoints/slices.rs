@@ -3,6 +3,7 @@
 //! Endpoints stay in their current slice, so that a pod change updates only one slice.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, HashMap},
     sync::Arc,
 };
@@ -102,7 +103,8 @@ fn reuse_obsolete(service: &Service, plan: &mut Plan) {
 }
 
 /// Distributes endpoints with the same address family and ports across EndpointSlices. Existing endpoints
-/// stay in their slice. New ones fill free space first, then go into new slices.
+/// stay in their slice. New ones go where they cause the fewest writes, because every node receives each write:
+/// first into slices that change anyway, then into full new slices, and the remainder into a single slice.
 fn pack(
     service: &Service,
     group: &Group,
@@ -110,6 +112,8 @@ fn pack(
     own: Vec<Arc<EndpointSlice>>,
     plan: &mut Plan,
 ) {
+    // An endpoint group without endpoints is the placeholder of a Service without pods.
+    let mut needs_placeholder = endpoints.is_empty();
     let mut left: HashMap<String, Endpoint> = endpoints.into_iter().map(|e| (identity(&e), e)).collect();
     let mut slices: Vec<(Arc<EndpointSlice>, Vec<Endpoint>)> = Vec::with_capacity(own.len());
     for slice in own {
@@ -120,37 +124,36 @@ fn pack(
     let mut left: Vec<Endpoint> = left.into_values().collect();
     left.sort_by_key(identity);
     let mut left = left.into_iter();
-    for (_, kept) in &mut slices {
-        let room = limits::SLICE_ENDPOINTS.saturating_sub(kept.len());
-        kept.extend(left.by_ref().take(room));
+    slices.sort_by_key(|(_, kept)| Reverse(kept.len()));
+    for (slice, kept) in slices.iter_mut().filter(|(_, kept)| !kept.is_empty()) {
+        if slice.endpoints.as_ref() != Some(&*kept) || metadata(service, &slice.metadata) != slice.metadata {
+            let room = limits::SLICE_ENDPOINTS.saturating_sub(kept.len());
+            kept.extend(left.by_ref().take(room));
+        }
     }
-    let mut kept_one = false;
-    let nothing_left = left.len() == 0;
+    let mut rest: Vec<Endpoint> = left.collect();
+    let remainder = rest.len() % limits::SLICE_ENDPOINTS;
+    let fitting = 1..=limits::SLICE_ENDPOINTS - remainder;
+    if let Some((_, kept)) = slices.iter_mut().find(|(_, kept)| fitting.contains(&kept.len())) {
+        let whole = rest.len() - remainder;
+        kept.extend(rest.drain(whole..));
+    }
     for (slice, endpoints) in slices {
-        let needed = !endpoints.is_empty() || !kept_one && nothing_left && plan_is_placeholder(group);
-        if !needed {
+        if endpoints.is_empty() && !std::mem::take(&mut needs_placeholder) {
             plan.delete.push(slice);
             continue;
         }
-        kept_one = true;
         let changed = new_slice(service, group, endpoints, &slice.metadata);
         if changed != *slice {
             plan.update.push(changed);
         }
     }
-    let rest: Vec<Endpoint> = left.collect();
-    if rest.is_empty() && !kept_one {
+    if needs_placeholder {
         plan.create.push(new_slice(service, group, Vec::new(), &ObjectMeta::default()));
     }
     for chunk in rest.chunks(limits::SLICE_ENDPOINTS) {
         plan.create.push(new_slice(service, group, chunk.to_vec(), &ObjectMeta::default()));
     }
-}
-
-/// Returns whether the endpoint group has no ports, which marks the placeholder slice of a Service without
-/// pods.
-fn plan_is_placeholder(group: &Group) -> bool {
-    group.1.is_empty()
 }
 
 fn identity(endpoint: &Endpoint) -> String {
@@ -306,6 +309,19 @@ mod tests {
         let changed =
             plan(&service(), &[&pods[1..], &[pod(200, true)]].concat(), &slices, &Topology::default());
         assert_eq!((changed.create.len(), changed.update.len(), changed.delete.len()), (0, 1, 0));
+    }
+
+    #[test]
+    fn a_change_causes_the_fewest_writes_and_leaves_no_empty_slice() {
+        let mut service = service();
+        service.spec.as_mut().unwrap().ports = None;
+        let pods: Vec<_> = (1..=200).map(|i| pod(i, true)).collect();
+        let slice_of = |pods: &[Arc<Pod>]| stored(&plan(&service, pods, &[], &Topology::default()));
+        let slices = [slice_of(&pods[..95]), slice_of(&pods[95..190])].concat();
+        for (range, expected) in [(0..195, (0, 1, 0)), (0..200, (1, 0, 0)), (95..190, (0, 0, 1))] {
+            let plan = plan(&service, &pods[range], &slices, &Topology::default());
+            assert_eq!((plan.create.len(), plan.update.len(), plan.delete.len()), expected);
+        }
     }
 
     #[test]
