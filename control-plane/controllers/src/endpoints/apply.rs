@@ -158,7 +158,7 @@ pub(crate) async fn delete_slices(
     slices: &[Arc<EndpointSlice>],
 ) -> Result<(), Error> {
     let api = client.namespaced::<EndpointSlice>(&service.namespace);
-    for slice in slices.iter().map(|slice| &**slice) {
+    for slice in slices.iter().map(|slice| &**slice).filter(|slice| !refs::is_terminating(*slice)) {
         if_found(api.delete_with(refs::name(slice), &DeleteParams::of_uid(refs::uid(slice))).await)?;
     }
     Ok(())

@@ -26,8 +26,19 @@ pub(crate) fn slices(
     manager: &str,
     service: &ObjectKey,
 ) -> Vec<Arc<EndpointSlice>> {
+    let mut found = with_terminating(cache, manager, service);
+    found.retain(|slice| !refs::is_terminating(&**slice));
+    found
+}
+
+/// Like [`slices`], but includes the slices that are being deleted.
+pub(crate) fn with_terminating(
+    cache: &Informer<EndpointSlice>,
+    manager: &str,
+    service: &ObjectKey,
+) -> Vec<Arc<EndpointSlice>> {
     let mut found = cache.by_index(BY_SERVICE, &service.to_string());
-    found.retain(|slice| label(slice, MANAGED_BY) == Some(manager) && !refs::is_terminating(&**slice));
+    found.retain(|slice| label(slice, MANAGED_BY) == Some(manager));
     found
 }
 

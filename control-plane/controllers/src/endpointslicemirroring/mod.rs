@@ -93,7 +93,8 @@ impl Reconcile for Controller {
         }
         let is_wanted = self.services.get(key).is_some_and(|service| !has_selector(&service));
         let endpoints = self.endpoints.get(key).filter(|endpoints| is_wanted && is_for_us(endpoints));
-        let existing = managed::slices(&self.slices, MANAGER, key);
+        // Proxies use a slice for as long as a finalizer holds it, so it must stay current.
+        let existing = managed::with_terminating(&self.slices, MANAGER, key);
         let Some(endpoints) = endpoints else {
             delete_slices(&self.client, key, &existing).await?;
             return Ok(After::Change);

@@ -98,6 +98,14 @@ async fn endpoints_without_a_selector_are_mirrored() {
     mirrored(&["10.1.2.3"]).await;
     cluster.api::<Endpoints>().merge("db", &endpoints("10.2.3.4")).await.unwrap();
     mirrored(&["10.2.3.4"]).await;
+
+    let slices = cluster.api::<EndpointSlice>();
+    let name = slices.list().await.unwrap().remove(0).metadata.name.unwrap();
+    slices.merge(&name, &json!({"metadata": {"finalizers": ["example.com/hold"]}})).await.unwrap();
+    slices.delete(&name).await.unwrap();
+    cluster.api::<Endpoints>().merge("db", &endpoints("10.3.4.5")).await.unwrap();
+    mirrored(&["10.3.4.5"]).await;
+    slices.merge(&name, &json!({"metadata": {"finalizers": null}})).await.unwrap();
     cluster.api::<Endpoints>().delete("db").await.unwrap();
     mirrored(&[]).await;
 }
