@@ -135,16 +135,14 @@ impl Reconcile for Controller {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(object) = self.requests.get(key) else { return Ok(After::Change) };
-        let obsolete = rules::obsolete_at(&object, expires(&object));
-        let is_obsolete = obsolete.is_some_and(|at| at < clock::now());
-        match (self.role, is_obsolete) {
-            (Role::Cleaner, true) => {
-                self.client.delete_seen(&*object).await?;
-            }
-            (Role::Cleaner, false) => return Ok(obsolete.map_or(After::Change, after)),
-            (Role::Approver | Role::Signer, true) => {}
-            (Role::Approver | Role::Signer, false) => return self.decide(&object).await,
+        if self.role != Role::Cleaner {
+            return self.decide(&object).await;
         }
+        let obsolete = rules::obsolete_at(&object, expires(&object));
+        if obsolete.is_none_or(|at| at >= clock::now()) {
+            return Ok(obsolete.map_or(After::Change, after));
+        }
+        self.client.delete_seen(&*object).await?;
         Ok(After::Change)
     }
 }

@@ -2,13 +2,20 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::{
-    certificates::v1::{CertificateSigningRequest, ClusterTrustBundle},
-    core::v1::ConfigMap,
+use k8s_openapi::{
+    ByteString,
+    api::{
+        certificates::v1::{CertificateSigningRequest, ClusterTrustBundle},
+        core::v1::ConfigMap,
+    },
 };
 use serde_json::json;
 
 use super::Cluster;
+use crate::{
+    Options, Secret,
+    certificates::tests::{authority, request},
+};
 
 #[tokio::test(start_paused = true)]
 async fn the_signer_of_the_api_server_has_one_bundle_with_the_cluster_ca() {
@@ -51,4 +58,21 @@ async fn a_certificate_that_is_issued_late_can_still_be_read() {
     tokio::time::sleep(Duration::from_secs(3500)).await;
     cluster.client.all::<CertificateSigningRequest>().get("r").await.unwrap();
     cluster.gone::<CertificateSigningRequest>("", "r").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_approval_with_an_old_timestamp_is_signed() {
+    let (root_ca, key) = authority();
+    let cluster =
+        Cluster::start_with(Options { root_ca, signing_key: Secret(key), ..Options::default() }).await;
+    let spec = json!({"request": ByteString(request("ann", "dev", &[]).into_bytes()),
+        "signerName": "kubernetes.io/kube-apiserver-client", "usages": ["client auth"]});
+    cluster.create::<CertificateSigningRequest>(json!({"metadata": {"name": "r"}, "spec": spec})).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let approved = json!({"type": "Approved", "status": "True", "lastUpdateTime": "2001-01-01T00:00:00Z"});
+    cluster.merge_status::<CertificateSigningRequest>("", "r", json!({"conditions": [approved]})).await;
+    let certificate = async |c: &Cluster| {
+        c.client.all::<CertificateSigningRequest>().get("r").await.unwrap().status?.certificate
+    };
+    cluster.wait("the certificate", certificate).await;
 }
