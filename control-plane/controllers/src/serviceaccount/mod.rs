@@ -137,13 +137,13 @@ impl Publisher {
         if known.as_deref().is_some_and(|bundle| bundle.data == data && is_described(bundle)) {
             return Ok(());
         }
-        let mut metadata =
-            known.as_ref().map_or_else(|| object_meta(namespace, ROOT_CA), |b| b.metadata.clone());
-        metadata
-            .annotations
-            .get_or_insert_default()
-            .insert(DESCRIPTION.to_owned(), DESCRIPTION_TEXT.to_owned());
-        let bundle = ConfigMap { metadata, data, ..ConfigMap::default() };
+        let mut bundle = known.as_deref().cloned().unwrap_or_else(|| ConfigMap {
+            metadata: object_meta(namespace, ROOT_CA),
+            ..ConfigMap::default()
+        });
+        bundle.data = data;
+        let annotations = bundle.metadata.annotations.get_or_insert_default();
+        annotations.insert(DESCRIPTION.to_owned(), DESCRIPTION_TEXT.to_owned());
         match known {
             None => ignore_expected_errors(self.client.create(&bundle).await),
             Some(_) => self.client.update(&bundle).await.map(|_| ()),

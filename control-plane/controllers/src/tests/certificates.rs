@@ -44,6 +44,10 @@ async fn edits_to_the_root_ca_config_map_are_reverted() {
         cluster.api::<ConfigMap>().merge("kube-root-ca.crt", &edit).await.unwrap();
         assert_eq!(published().await, original, "{edit}");
     }
+    let edit = json!({"data": null, "binaryData": {"ca.der": "eA=="}});
+    cluster.api::<ConfigMap>().merge("kube-root-ca.crt", &edit).await.unwrap();
+    assert_eq!(published().await, original);
+    assert!(cluster.api::<ConfigMap>().get("kube-root-ca.crt").await.unwrap().binary_data.is_some());
 }
 
 #[tokio::test(start_paused = true)]
