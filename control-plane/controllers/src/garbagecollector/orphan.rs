@@ -67,9 +67,13 @@ impl Controller {
                 dependents.push((dependent, object));
             }
         }
+        // A dependent that cannot be written, for example because of a webhook, must not hold up the others.
+        let mut outcome = Ok(());
         for (dependent, object) in dependents {
-            self.unlink(&dependent, object.bare(), std::slice::from_ref(&uid)).await?;
+            let unlinked = self.unlink(&dependent, object.bare(), std::slice::from_ref(&uid)).await;
+            outcome = outcome.and(unlinked);
         }
+        outcome?;
         self.remove_finalizer(item, meta, plan::ORPHAN).await?;
         Ok(After::Change)
     }

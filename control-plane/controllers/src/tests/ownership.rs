@@ -159,6 +159,27 @@ async fn orphaned_children_stay_and_are_adopted_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_dependent_that_cannot_be_orphaned_does_not_hold_up_the_others() {
+    let cluster = Cluster::without_leader().await;
+    let owner = cluster.create::<ConfigMap>(json!({"metadata": {"name": "owner", "namespace": "ns"}})).await;
+    let owners =
+        json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner.metadata.uid}]);
+    for name in ["a", "b"] {
+        let metadata = json!({"name": name, "namespace": "ns", "ownerReferences": owners});
+        cluster.create::<ConfigMap>(json!({"metadata": metadata})).await;
+    }
+    cluster.delete_owner("ns", Propagation::Orphan).await;
+    cluster.objects.fail_writes(1, api::Status::unavailable("denied"));
+    let plugins = crate::all(Options::default()).unwrap();
+    cluster
+        .controllers
+        .start(plugins.into_iter().find(|plugin| plugin.name() == "garbagecollector").unwrap());
+    cluster.gone::<ConfigMap>("ns", "owner").await;
+    let left = cluster.api::<ConfigMap>().list().await.unwrap();
+    assert!(client::refs::revision(&left[1].metadata) < client::refs::revision(&left[0].metadata));
+}
+
+#[tokio::test(start_paused = true)]
 async fn ownership_cycle_is_deleted() {
     let cluster = Cluster::start().await.with_kubelet();
     let mut uids = Vec::new();
