@@ -25,6 +25,11 @@ pub fn split(token: &str) -> Option<(&str, &str)> {
     token.split_once('.').filter(|(id, secret)| is_id(id) && fits(secret, SECRET_CHARS))
 }
 
+/// Parses the `expiration` of a token's Secret. Returns `None` unless it is an RFC 3339 timestamp.
+pub fn expiration(text: &str) -> Option<jiff::Timestamp> {
+    text.parse().ok().filter(|_| crate::schema::scalar::looks_like_rfc3339(text))
+}
+
 fn fits(part: &str, length: usize) -> bool {
     part.len() == length && part.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
 }

@@ -18,7 +18,7 @@ mod limits;
 mod load;
 mod parse;
 mod path;
-mod scalar;
+pub(crate) mod scalar;
 mod shape;
 mod strict;
 mod table;

@@ -87,7 +87,7 @@ pub(super) fn time(text: &mut String, format: &Format) -> Result<(), String> {
 
 /// Whether `text` has the RFC 3339 layout. This is checked before parsing, because `jiff` accepts more ISO
 /// 8601 forms than Go does.
-fn looks_like_rfc3339(text: &str) -> bool {
+pub(crate) fn looks_like_rfc3339(text: &str) -> bool {
     let bytes = text.as_bytes();
     bytes.len() >= 20
         // Go rejects leap seconds.

@@ -57,7 +57,7 @@ fn identity(stored: &Value, id: &str, secret: &str, now: Timestamp) -> Option<Id
         && digest(&field("token-secret")) == digest(secret)
         && field("token-id") == id
         && field("usage-bootstrap-authentication") == "true"
-        && (expiration.is_empty() || expiration.parse::<Timestamp>().is_ok_and(|end| now <= end));
+        && (expiration.is_empty() || api::bootstrap_token::expiration(&expiration).is_some_and(|end| now <= end));
     let extra = field("auth-extra-groups");
     let mut groups: Vec<&str> = if extra.is_empty() { Vec::new() } else { extra.split(',').collect() };
     if !is_valid || !groups.iter().all(|group| is_extra_group(group)) {
@@ -122,6 +122,7 @@ mod tests {
             ("usage-bootstrap-authentication", "false"),
             ("expiration", "2025-12-31T23:59:59Z"),
             ("expiration", "tomorrow"),
+            ("expiration", "2030-01-01 00:00:00Z"),
             ("auth-extra-groups", "system:masters"),
             ("auth-extra-groups", "system:bootstrappers:a,system:bootstrappers:"),
         ] {

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use api::bootstrap_token::{SECRET_PREFIX, is_id};
+use api::bootstrap_token::{SECRET_PREFIX, expiration, is_id};
 use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use client::refs;
@@ -36,7 +36,7 @@ impl<'a> Plan<'a> {
         plan.signatures.extend(signed.map(|(key, _)| (key.clone(), None)));
         for token in tokens.iter().map(Arc::as_ref) {
             // A token with an unparsable expiration counts as expired.
-            let end = field(token, "expiration").map(|text| text.parse().unwrap_or(Timestamp::MIN));
+            let end = field(token, "expiration").map(|text| expiration(text).unwrap_or(Timestamp::MIN));
             if end.is_some_and(|end| end < now) {
                 if !refs::is_terminating(token)
                     && !token
@@ -139,9 +139,13 @@ mod tests {
 
     #[test]
     fn an_expired_token_is_deleted() {
-        for (end, is_expired) in
-            [("2025-12-31T23:59:59Z", true), ("soon", true), ("2026-01-01T00:00:01Z", false), ("", false)]
-        {
+        for (end, is_expired) in [
+            ("2025-12-31T23:59:59Z", true),
+            ("soon", true),
+            ("2030-01-01T00:00Z", true),
+            ("2026-01-01T00:00:01Z", false),
+            ("", false),
+        ] {
             let tokens = token(&[("expiration", end)]);
             let plan = Plan::new(&tokens, None, NOW.parse().unwrap());
             assert_eq!(plan.expired.len(), usize::from(is_expired), "{end}");
