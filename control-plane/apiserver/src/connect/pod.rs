@@ -37,14 +37,8 @@ pub async fn log(nodes: &NodeClient, context: &Context, request: Request<Request
     let query = log_query(&context.what.name, params)?;
     let pod = get(context, "pods", &context.what.name).await?;
     let container = container::choose(&pod, params.get("container").unwrap_or_default())?;
-    let is_websocket = websocket::is_wanted(&context.headers);
     if node_of(&pod).is_empty() {
-        let nothing = futures::stream::empty::<Result<_, BoxError>>();
-        return if is_websocket {
-            websocket::send_bytes(context, request, nothing)
-        } else {
-            Ok(reply::text(200, ""))
-        };
+        return Ok(reply::empty(204));
     }
     let address = node::locate(&context.registry, node_of(&pod)).await?;
     let uri = format!("{}?{}", path("containerLogs", &pod, Some(&container)), query.encode());
@@ -58,7 +52,7 @@ pub async fn log(nodes: &NodeClient, context: &Context, request: Request<Request
     if !result.status().is_success() {
         return Err(failure(result).await);
     }
-    if is_websocket {
+    if websocket::is_wanted(&context.headers) {
         return websocket::send_bytes(context, request, result.into_body().into_data_stream());
     }
     let body = result.into_body().map_err(BoxError::from).boxed_unsync();

@@ -40,6 +40,9 @@ async fn logs_come_from_the_agent_with_its_errors() {
     let which = admin.get(&format!("{POD}/log")).await.message();
     assert_eq!(which, "a container name must be specified for pod p, choose one of: [c broken]");
     assert_eq!(admin.get("/api/v1/namespaces/default/pods/none/log").await.code, 404);
+    let unbound = json!({"metadata": {"name": "u"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    admin.create("/api/v1/namespaces/default/pods", &unbound).await;
+    assert_eq!(admin.get("/api/v1/namespaces/default/pods/u/log").await.code, 204);
 }
 
 /// Makes `n1` report another port for its agent.
