@@ -165,7 +165,7 @@ async fn to_backend(
     to: dialer::Target,
 ) -> Reply {
     if to.host.parse().ok().is_none_or(is_local) {
-        return Err(Status::failure(Reason::Forbidden, "address not allowed"));
+        return Err(Status::bad_request("address not allowed"));
     }
     if let Some(redirect) = without_slash(context, &request) {
         return Ok(redirect);

@@ -82,6 +82,7 @@ async fn a_proxied_backend_gets_the_clients_host_and_can_refuse_an_upgrade() {
     move_agent(&mut admin, address.port()).await;
     let other_port = admin.get("/api/v1/nodes/n1:9/proxy/x").await;
     assert_eq!(other_port.message(), "address not allowed", "the node has a loopback address");
+    assert_eq!(other_port.code, 400);
     let response = admin.upgrading().open(Method::GET, "/api/v1/nodes/n1/proxy/x", "", "").await;
     assert_eq!(response.status(), 429);
     assert_ne!(response.headers()["x-host"], address.to_string());
