@@ -7,6 +7,7 @@ use super::{
     Context, Selectable, Strategy,
     resource_quota::COUNTS,
     rules::{entries, items, one_of, positive, quantity, round_up, same, text},
+    warnings,
 };
 use crate::tree::{set, take};
 
@@ -58,7 +59,8 @@ impl Strategy for Node {
             ("externalID", "this field is deprecated, and is unused by Kubernetes"),
         ];
         let used = obsolete.into_iter().filter(|(field, _)| new["spec"].get(*field).is_some());
-        used.map(|(field, why)| format!("spec.{field}: {why}")).collect()
+        let cidrs = warnings::of_addresses(new, &["spec.podCIDRs.*"]);
+        used.map(|(field, why)| format!("spec.{field}: {why}")).chain(cidrs).collect()
     }
 
     fn status_defaults(&self, object: &mut Value) {
