@@ -81,7 +81,10 @@ pub(super) async fn evict(call: Call<'_>, mut body: Value) -> Result<Written, St
             Err(status) if is_exact && is_pending && status.is(Reason::Conflict) => {}
             // Eviction clients retry after a 429, but not after a conflict.
             Err(status) if is_exact && status.is(Reason::Conflict) => {
-                return Err(Status::too_many_requests(VIOLATED, 10));
+                return Err(violation(
+                    Some(10),
+                    "The pod changed while its disruption budget was checked.".into(),
+                ));
             }
             Err(status) => return Err(status),
             Ok(_) => return unstored_requests::done(warnings),
@@ -181,12 +184,7 @@ fn spend(old: &Value, pod: &str) -> Result<Value, Status> {
     let allowed = old.pointer("/status/disruptionsAllowed").and_then(Value::as_i64).unwrap_or(0);
     let observed = old.pointer("/status/observedGeneration").and_then(Value::as_i64).unwrap_or(0);
     let refuse = |retry_after_seconds: Option<u32>, why: String| {
-        let message = format!("The disruption budget {} {why}", meta::name(old));
-        let cause = Cause { kind: CauseType::DisruptionBudget, message, field: String::new() };
-        let details = Details { retry_after_seconds, causes: vec![cause], ..Details::default() };
-        let mut status = Status::failure(Reason::TooManyRequests, VIOLATED);
-        status.details = Some(Box::new(details));
-        Err(status)
+        Err(violation(retry_after_seconds, format!("The disruption budget {} {why}", meta::name(old))))
     };
     if observed < meta::generation(old) {
         return refuse(Some(10), "is still being processed by the server.".to_owned());
@@ -216,6 +214,15 @@ fn spend(old: &Value, pod: &str) -> Result<Value, Status> {
         pod::set_condition(&mut new, "DisruptionAllowed", "False", &clock::now(), why);
     }
     Ok(new)
+}
+
+/// Returns the 429 whose cause tells clients that a disruption budget, not throttling, blocks the eviction.
+fn violation(retry_after_seconds: Option<u32>, message: String) -> Status {
+    let cause = Cause { kind: CauseType::DisruptionBudget, message, field: String::new() };
+    let details = Details { retry_after_seconds, causes: vec![cause], ..Details::default() };
+    let mut status = Status::failure(Reason::TooManyRequests, VIOLATED);
+    status.details = Some(Box::new(details));
+    status
 }
 
 #[cfg(test)]
