@@ -291,7 +291,7 @@ fn of_volume(registry: &Registry, graph: &Graph, node: &str, what: &Attributes) 
 fn claim(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> Decision {
     let served = match what.subresource.as_str() {
         "" => what.verb == "get",
-        "status" => verb_is(what, "get update patch"),
+        "status" => verb_is(what, "update patch"),
         _ => false,
     };
     if !served || what.name.is_empty() {
@@ -306,7 +306,7 @@ fn claim(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> D
 /// volume, to confirm the deletion before erasing data.
 fn volume(registry: &Registry, graph: &Graph, name: &str, what: &Attributes) -> Decision {
     let is_get = what.verb == "get";
-    let is_served = is_get || what.verb == "patch" && what.subresource.is_empty();
+    let is_served = verb_is(what, "get patch") && what.subresource.is_empty();
     if !is_served || what.name.is_empty() {
         return refuse("can only get individual resources of this type");
     }

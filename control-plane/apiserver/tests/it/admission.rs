@@ -32,7 +32,10 @@ async fn a_node_updates_only_the_resize_status_of_a_volume_claim() {
     create_pod(&mut admin, "p", "n1").await;
     let mut node = cluster.as_user("system:node:n1", &["system:nodes"]).await;
     let path = format!("{DEFAULT}/persistentvolumeclaims/data/status");
-    wait_for("access to the claim", async || node.get(&path).await.code == 200).await;
+    let claim = format!("{DEFAULT}/persistentvolumeclaims/data");
+    wait_for("access to the claim", async || node.get(&claim).await.code == 200).await;
+    assert_eq!(node.get(&path).await.code, 403);
+    assert_eq!(node.get("/api/v1/persistentvolumes/absent/status").await.code, 403);
     for (status, code) in [
         (json!({"capacity": {"storage": "2Gi"}}), 200),
         (json!({"conditions": [{"type": "Resizing", "status": "True"}]}), 200),
