@@ -297,7 +297,7 @@ async fn check_node(
     let forbid = |why: &str| Status::forbidden(&accounts, &account.name, why);
     let bound = &spec["boundObjectRef"];
     let (name, uid) = (text(bound, "/name"), text(bound, "/uid"));
-    if bound["kind"] != "Pod" || name.is_empty() {
+    if bound["apiVersion"] != "v1" || bound["kind"] != "Pod" || name.is_empty() {
         return Err(forbid("node requested token not bound to a pod"));
     }
     if uid.is_empty() {

@@ -75,6 +75,8 @@ async fn a_role_can_allow_a_node_the_default_audience_but_no_other_binding() {
     admin.grant("system:node:n1", &json!([rule])).await;
     wait_for("the role", async || node.post(TOKEN, &request).await.code == 201).await;
     assert_eq!(node.post(TOKEN, &bound_to("v1", "Secret", "absent")).await.code, 403);
+    request["spec"]["boundObjectRef"]["apiVersion"] = json!("v2");
+    assert_eq!(node.post(TOKEN, &request).await.code, 403);
 }
 
 #[tokio::test]
