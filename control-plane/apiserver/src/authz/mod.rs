@@ -196,11 +196,6 @@ impl Authorizer {
         Ok(())
     }
 
-    /// Whether RBAC alone determines the permissions of users other than nodes.
-    pub fn is_rbac_only(&self) -> bool {
-        self.chain.load().0.iter().all(|step| matches!(step, Step::Node | Step::Rbac))
-    }
-
     /// Whether the chain includes RBAC, whose default roles open the health and version endpoints to all users.
     pub(crate) fn has_rbac(&self) -> bool {
         self.chain.load().0.iter().any(|step| matches!(step, Step::Rbac))

@@ -12,7 +12,12 @@ use api::{
 use registry::Caller;
 use serde_json::{Value, json};
 
-use super::{Authorizer, Decision, escalation::wildcard_rules, rbac::Rule};
+use super::{
+    Authorizer, Decision,
+    chain::Step,
+    escalation::wildcard_rules,
+    rbac::{Policy, Rule},
+};
 use crate::{
     authn::{Identity, MASTERS, review::strings},
     request::Attributes,
@@ -243,7 +248,29 @@ pub fn rules(authorizer: &Authorizer, requester: &Identity, mut body: Value) -> 
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request"));
     }
-    let mut rules = authorizer.read(|policy| policy.rules_for(&requester.caller, &namespace));
+    let chain = authorizer.chain.load_full();
+    body["status"] = authorizer.read(|policy| rules_status(&chain.0, policy, requester, &namespace));
+    Ok(body)
+}
+
+/// Collects the rules of each authorizer in the chain, and the reasons why some are missing.
+fn rules_status(steps: &[Step], policy: &Policy, requester: &Identity, namespace: &str) -> Value {
+    let (mut rules, mut errors, mut is_incomplete) = (Vec::new(), Vec::new(), false);
+    for step in steps {
+        match step {
+            Step::Rbac => {
+                rules.extend(policy.rules_for(&requester.caller, namespace));
+                errors.extend(policy.missing_roles(&requester.caller, namespace));
+            }
+            Step::AlwaysAllow => rules.extend(wildcard_rules()),
+            Step::AlwaysDeny => {}
+            Step::Node if requester.node().is_none() => {}
+            Step::Node | Step::Webhook(_) => {
+                is_incomplete = true;
+                errors.push("the Node and webhook authorizers cannot list their rules".to_owned());
+            }
+        }
+    }
     if requester.is_in(MASTERS) {
         rules.extend(wildcard_rules());
     }
@@ -252,13 +279,29 @@ pub fn rules(authorizer: &Authorizer, requester: &Identity, mut body: Value) -> 
     rules.retain(|rule| seen.insert(rule.clone()));
     let (paths, resources): (Vec<Rule>, Vec<Rule>) =
         rules.into_iter().partition(|r| !r.non_resource_urls.is_empty());
-    body["status"] = json!({
-        "resourceRules": resources,
-        "nonResourceRules": paths,
-        "incomplete": requester.node().is_some() || !authorizer.is_rbac_only(),
-    });
-    if let Some(missing) = authorizer.read(|policy| policy.missing_roles(&requester.caller, &namespace)) {
-        body["status"]["evaluationError"] = missing.into();
+    let mut status =
+        json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": is_incomplete});
+    errors.dedup();
+    if !errors.is_empty() {
+        status["evaluationError"] = errors.join("; ").into();
     }
-    Ok(body)
+    status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rules_review_follows_the_authorizer_chain() {
+        let node = Identity::new("system:node:n1", &["system:nodes"]);
+        for (step, rules, is_incomplete) in
+            [(Step::AlwaysAllow, 1, false), (Step::AlwaysDeny, 0, false), (Step::Node, 0, true)]
+        {
+            let status = rules_status(&[step], &Policy::default(), &node, "default");
+            assert_eq!(items(&status, "/resourceRules").count(), rules);
+            assert_eq!(status["incomplete"], is_incomplete);
+            assert_eq!(status["evaluationError"].is_string(), is_incomplete);
+        }
+    }
 }
