@@ -93,7 +93,11 @@ impl Facet {
             Self::Main if row.has_status() => (&["status"], &[]),
             Self::Status => (&["spec"], kept_by_status(row)),
             Self::EphemeralContainers | Self::Resize => (&["status"], &WRITTEN_WITH_STATUS),
-            Self::Main | Self::Scale | Self::Finalize | Self::Approval => return,
+            Self::Approval => {
+                take(object, &["status", "certificate"]);
+                (&["spec"], &[])
+            }
+            Self::Main | Self::Scale | Self::Finalize => return,
         };
         roots.iter().for_each(|&root| _ = take(object, &[root]));
         metadata.iter().for_each(|&field| _ = take(object, &["metadata", field]));

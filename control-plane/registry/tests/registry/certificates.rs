@@ -255,3 +255,17 @@ async fn an_update_of_a_subresource_removes_the_last_label_of_a_request() {
         assert!(updated["metadata"]["labels"].is_null(), "{subresource}: {updated}");
     }
 }
+
+#[tokio::test]
+async fn an_applied_approval_does_not_own_the_spec() {
+    let world = world().await;
+    world.create_at(&at(""), request("example.com/own", "dev")).await.unwrap();
+    let object = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
+        "metadata": {"name": "r"}, "spec": {"signerName": "example.com/other"},
+        "status": {"conditions": [{"type": "Approved", "status": "True"}]}});
+    let patch = PatchBody::Apply { object, force: false };
+    let applied = world.patch(&at("r").subresource("approval"), patch).await.unwrap();
+    let entries = applied["metadata"]["managedFields"].as_array().unwrap();
+    let entry = entries.iter().find(|entry| entry["operation"] == "Apply").unwrap();
+    assert!(entry["fieldsV1"]["f:spec"].is_null(), "{entry}");
+}
