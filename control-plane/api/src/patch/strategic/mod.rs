@@ -156,7 +156,8 @@ impl Merger<'_> {
             (Some(Value::Array(current)), Value::Array(value)) if rule.strategy.merge => {
                 Value::Array(self.list(&rule, current, value)?)
             }
-            (Some(Value::Array(_)), value @ Value::Array(_)) => value,
+            (Some(Value::Array(_)), value @ Value::Array(_))
+            | (Some(Value::Object(_)), value @ Value::Object(_)) => value,
             (None, value) if is_deletion(&value) => return Ok(()),
             // A new value is not merged with itself: its lists can repeat a key, such as a port for two protocols.
             (_, value) => clean(value),

@@ -98,6 +98,14 @@ fn nulls_remove_and_atomic_lists_replace() {
 }
 
 #[test]
+fn a_replaced_field_keeps_its_nulls() {
+    let table = Table::builtin();
+    let ty = table.kind(&GroupVersionKind::new("policy", "v1", "PodDisruptionBudget")).unwrap();
+    let budget = |value: Value| json!({"spec": {"selector": {"matchLabels": {"a": value}}}});
+    assert_eq!(apply(table, ty, &budget(json!("b")), &budget(Value::Null)).unwrap(), budget(Value::Null));
+}
+
+#[test]
 fn an_item_without_its_merge_key_is_refused() {
     let table = Table::builtin();
     let ty = table.kind(&GroupVersionKind::new("apps", "v1", "Deployment")).unwrap();
