@@ -267,7 +267,7 @@ pub(super) static ROWS: &[Row] = &[
         .subs(STATUS)
         .rules(&[AnyFinalizer, StatusOnly]),
     namespaced("apps", "v1", "ControllerRevision", "controllerrevisions")
-        .strategy(&Immutable(&["data"]))
+        .strategy(&misc::ControllerRevision)
         .rules(&[AnyLaterPrefix]),
     namespaced("apps", "v1", "DaemonSet", "daemonsets")
         .strategy(&workload::Workload { kind: workload::Kind::DaemonSet })

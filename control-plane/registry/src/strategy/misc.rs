@@ -10,6 +10,18 @@ use super::{
 };
 use crate::tree::{items_mut, set, set_default};
 
+pub(crate) struct ControllerRevision;
+
+impl Strategy for ControllerRevision {
+    fn defaults(&self, object: &mut Value) {
+        set_default(object, &["revision"], 0);
+    }
+
+    fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+        immutable("data", "/data", old, new, causes);
+    }
+}
+
 pub(crate) struct Lease;
 
 impl Strategy for Lease {

@@ -9,7 +9,7 @@ use super::{
     Strategy,
     rules::{immutable, items, non_negative, one_of, qualified_name, same, text},
 };
-use crate::tree::set_default;
+use crate::tree::{items_mut, set_default};
 
 /// Maximum length of a CSI node ID in characters.
 const NODE_ID_MAX: usize = 256;
@@ -40,6 +40,7 @@ impl Strategy for CsiDriver {
         for (field, value) in defaults {
             set_default(object, &["spec", field], value);
         }
+        items_mut(object, "/spec/tokenRequests").for_each(|request| set_default(request, &["audience"], ""));
     }
 
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {

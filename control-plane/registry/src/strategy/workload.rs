@@ -282,6 +282,9 @@ fn stateful_set_defaults(object: &mut Value) {
     set_default(object, &["spec", "replicas"], 1);
     set_default(object, &["spec", "revisionHistoryLimit"], 10);
     set_default(object, &["spec", "podManagementPolicy"], "OrderedReady");
+    if object.at("/spec/ordinals").is_some() {
+        set_default(object, &["spec", "ordinals", "start"], 0);
+    }
     // If the client sets the type without `rollingUpdate`, that block is not defaulted.
     let kind = text(object, "/spec/updateStrategy/type");
     if kind.is_empty() || kind == "RollingUpdate" && object.at("/spec/updateStrategy/rollingUpdate").is_some()

@@ -34,6 +34,10 @@ const FIELDS: &[Selectable] = &[
 pub(crate) struct ResourceSlice;
 
 impl Strategy for ResourceSlice {
+    fn defaults(&self, object: &mut Value) {
+        crate::tree::set_default(object, &["spec", "pool", "generation"], 0);
+    }
+
     fn warnings(&self, _: Option<&Value>, new: &Value) -> Vec<String> {
         let driver = text(new, "/spec/driver");
         let warning = || {
