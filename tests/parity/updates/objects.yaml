@@ -144,7 +144,12 @@ objects:
   kind: ValidatingWebhookConfiguration
   metadata: {name: a}
   webhooks: [{name: a.example.com, clientConfig: {service: {namespace: a, name: a}}, sideEffects: None, admissionReviewVersions: [v1], rules: [*rule]}]
-- {apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingAdmissionPolicy, metadata: {name: a}, spec: {matchConstraints: {resourceRules: [*rule]}, validations: [{expression: "true"}]}}
+- apiVersion: admissionregistration.k8s.io/v1
+  kind: ValidatingAdmissionPolicy
+  metadata: {name: a}
+  spec: {matchConstraints: {resourceRules: [*rule]}, validations: [{expression: "true"}]}
+  # Otherwise Kontiki's type checker writes the status during the test.
+  status: {observedGeneration: 1}
 # These come last, because they affect the other objects of their namespace.
 - {apiVersion: v1, kind: LimitRange, metadata: {name: a}, spec: {limits: [{type: Container, max: {cpu: "2"}, min: {cpu: "1"}}]}}
 - {apiVersion: v1, kind: ResourceQuota, metadata: {name: a}, spec: {hard: {pods: "5"}, scopes: [BestEffort]}, status: {used: {pods: "1"}}}
