@@ -150,11 +150,28 @@ fn string_formats_are_validated() {
         ("hexcolor", "#fff", "#ff"),
         ("ssn", "123-45-6789", "1"),
         ("k8s-short-name", "a-b", "A"),
+        ("uri", "https://example.com/a b?c=%", "https://example.com/%zz"),
+        ("uri", "https://a:b@[::1]:8", "https://example.com:port"),
+        ("uri", "mailto:a@example.com", "https://a b"),
+        ("ipv4", "010.0.0.1", "+10.0.0.1"),
+        ("ipv4", "::ffff:10.0.0.1", "::1"),
+        ("cidr", "010.0.0.0/8", "10.0.0/8"),
+        ("byte", "YR==", ""),
+        ("mac", "0200.5e10.0000.0001", "00:00-5e:00:53:01"),
+        ("mac", "00005e005301", "00005e00530"),
+        ("email", "A <\"a b\"@example.com>", "a@b@example.com"),
+        ("creditcard", "4111 1111 1111 1111", "4111 1111 1111 1112"),
+        ("date-time", "2026-01-02t03:04:05.6+01:00", "20260102T03:04:05Z"),
+        ("uuid", "123e4567e89b12d3a456426614174000", "123-e4567e89b12d3a456426614174000"),
+        ("isbn", "0-8044-2957-X", "ISBN 0321751043"),
+        ("rgbcolor", "rgb(0, 0, 0)", "rgb(01,0,0)"),
+        ("ssn", "123 45 6789", "123456789"),
     ];
     for (format, right, wrong) in cases {
         assert!(formats::matches(format, right), "{format}: {right}");
         assert!(!formats::matches(format, wrong), "{format}: {wrong}");
     }
+    assert!(!formats::matches("hostname", &format!("a-{}", "a".repeat(62))));
     assert!(formats::matches("of my own", "anything"));
 }
 
