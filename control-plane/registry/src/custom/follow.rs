@@ -192,6 +192,10 @@ impl Follower {
         let revision =
             kept.filter(|_| meta::is_terminating(&brief)).map_or(revision, |kept| kept.declared_at);
         let has_finalizer = meta::finalizers(&brief).any(|finalizer| finalizer == CLEANUP);
+        // Restart the cleanup, because the change may repair a conversion on which it is stuck.
+        if is_replaced && let Some(cleanup) = self.cleaning.remove(&name) {
+            cleanup.abort();
+        }
         let is_due = meta::is_terminating(&brief) && has_finalizer && !self.cleaning.contains_key(&name);
         let stored =
             (is_due && is_served).then(|| stored_row(&settled, revision, converter.clone())).flatten();

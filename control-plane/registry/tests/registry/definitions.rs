@@ -241,3 +241,23 @@ async fn a_watch_reports_the_objects_that_are_deleted_with_their_definition() {
     let kinds = tokio::time::timeout(Duration::from_secs(30), kinds).await.unwrap();
     assert_eq!(kinds.last(), Some(&EventKind::Deleted));
 }
+
+#[tokio::test]
+async fn removing_a_broken_conversion_webhook_unblocks_the_deletion_of_a_definition() {
+    let world = world().await;
+    let (mut spec, target) = (world.define().await["spec"].take(), definitions("boats.example.com"));
+    world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
+    spec["versions"][0]["storage"] = json!(false);
+    spec["versions"][1]["storage"] = json!(true);
+    spec["conversion"] = json!({"strategy": "Webhook",
+        "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": {"url": "https://example.com"}}});
+    world.merge(&target, json!({"spec": spec})).await.unwrap();
+    world.registry.delete(&world.caller, &target, Value::Null, &WriteOptions::default()).await.unwrap();
+    until("the failure", async || {
+        world.read(&target).await.unwrap()["status"].to_string().contains("InstanceDeletionFailed")
+    })
+    .await;
+    let repair = json!({"spec": {"conversion": {"strategy": "None", "webhook": null}}});
+    world.merge(&target, repair).await.unwrap();
+    until("the CRD to go", async || world.read(&target).await.is_err_and(|why| why.code == 404)).await;
+}
