@@ -40,15 +40,11 @@ impl Builder {
         }
     }
 
-    /// Adds a copy of an object type whose fields have the given defaults. Its name still finds the original.
-    pub(super) fn with_defaults(
-        &mut self,
-        id: TypeId,
-        default: impl Fn(&str) -> Option<serde_json::Value>,
-    ) -> TypeId {
+    /// Adds a copy of an object type with changed fields. Its name still finds the original.
+    pub(super) fn with_fields(&mut self, id: TypeId, change: impl FnMut(&mut Field)) -> TypeId {
         let mut copy = self.types[id.0 as usize].clone();
         if let Shape::Object { fields, .. } = &mut copy.shape {
-            fields.iter_mut().for_each(|field| field.default = default(&field.name));
+            fields.iter_mut().for_each(change);
         }
         self.push(copy)
     }

@@ -65,12 +65,41 @@ impl Compiler {
             if field.name == "metadata" {
                 field.default.iter_mut().for_each(prune_metadata);
                 if property["properties"].is_object() {
-                    let default = |name: &str| property["properties"][name].get("default").cloned();
-                    field.ty = self.builder.with_defaults(field.ty, default);
+                    field.ty = self.embedded_metadata(field.ty, &property["properties"]);
                 }
             }
         }
         fields
+    }
+
+    /// Returns a copy of the metadata type with the defaults of `properties`, including those of single
+    /// labels and annotations.
+    fn embedded_metadata(&mut self, ty: TypeId, properties: &Value) -> TypeId {
+        let labels = self.defaulted_entries(&properties["labels"]);
+        let annotations = self.defaulted_entries(&properties["annotations"]);
+        self.builder.with_fields(ty, |field| {
+            field.default = properties[&field.name].get("default").cloned();
+            field.ty = match field.name.as_str() {
+                "labels" => labels.unwrap_or(field.ty),
+                "annotations" => annotations.unwrap_or(field.ty),
+                _ => field.ty,
+            };
+        })
+    }
+
+    /// Returns an open type whose string fields are the schema's properties with defaults, if it has any.
+    fn defaulted_entries(&mut self, schema: &Value) -> Option<TypeId> {
+        let properties = schema["properties"].as_object()?;
+        let text = self.builder.anonymous(super::builder::string());
+        let field = |(name, property): (&String, &Value)| {
+            Some(Field { default: Some(property.get("default")?.clone()), ..plain_field(name, text) })
+        };
+        let mut fields: Vec<Field> = properties.iter().filter_map(field).collect();
+        if fields.is_empty() {
+            return None;
+        }
+        fields.sort_by(|a, b| a.name.cmp(&b.name));
+        Some(self.builder.anonymous(Shape::Object { fields, preserve_unknown: true, atomic: false }))
     }
 
     /// `in_open_list` is set for the items of a list that preserves unknown fields, which then do so too.

@@ -148,3 +148,18 @@ fn unknown_fields_are_preserved_until_a_declared_field_resumes_pruning() {
     apply_defaults(&table, ty, &mut boat);
     assert_eq!(boat, json!({"list": [kept], "any": kept}));
 }
+
+#[test]
+fn a_label_of_an_embedded_resource_gets_its_default() {
+    let object = |name: &str, of: serde_json::Value| json!({"type": "object", "properties": { name: of }});
+    let labels = object("a", json!({"type": "string", "default": "1"}));
+    let mut inner = object("metadata", object("labels", labels));
+    inner["x-kubernetes-embedded-resource"] = true.into();
+    let gvk = GroupVersionKind::new("example.com", "v1", "Boat");
+    let table = Table::custom(&gvk, &object("inner", inner)).unwrap();
+    let mut boat = json!({"inner": {"metadata": {"labels": {"b": "2"}}}});
+    let ty = table.kind(&gvk).unwrap();
+    check(&table, ty, &mut boat, true).unwrap();
+    apply_defaults(&table, ty, &mut boat);
+    assert_eq!(boat["inner"]["metadata"]["labels"], json!({"a": "1", "b": "2"}));
+}
