@@ -149,15 +149,16 @@ impl Compiler {
         place: &SchemaPosition,
     ) -> BTreeMap<String, Node> {
         let mut fields = BTreeMap::new();
-        let Form::Object(object) = &schema.form else { return fields };
+        let object = if let Form::Object(object) = &schema.form { Some(object) } else { None };
         for (name, property) in validation["properties"].as_object().into_iter().flatten() {
-            let (Some(of), Some(node_property)) = (object.original_field(name), node["properties"].get(name))
-            else {
-                continue;
-            };
+            let Some(declared) = node["properties"].get(name) else { continue };
+            // The rules of a field that its parent's type omits must be valid, although they never run.
+            let known = object.and_then(|object| object.original_field(name));
+            let is_resource = declared["x-kubernetes-embedded-resource"] == true;
+            let of = known.clone().unwrap_or_else(|| Arc::new(Schema::structural(declared, is_resource)));
             let below = place.child(node, format!("{}.properties[{name}]", place.path));
-            let field = self.visit(property, node_property, &of, &below);
-            if !field.is_empty() {
+            let field = self.visit(property, declared, &of, &below);
+            if known.is_some() && !field.is_empty() {
                 fields.insert(name.clone(), field);
             }
         }

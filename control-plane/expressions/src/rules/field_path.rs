@@ -27,7 +27,7 @@ pub(super) fn normalize(path: &str, schema: &Json) -> Option<String> {
             }
             normalized.push_str(&name);
         } else {
-            schema = Some(&schema["additionalProperties"]).filter(|values| values.is_object())?;
+            schema = Some(&schema["additionalProperties"]).filter(|values| !values.is_null())?;
             normalized.push_str(&format!("[{name}]"));
         }
     }
@@ -79,6 +79,7 @@ mod tests {
     fn only_fields_of_the_schema_are_paths() {
         let schema = json!({"properties": {"spec": {"properties": {
             "a.b": {"type": "string"},
+            "open": {"additionalProperties": true},
             "labels": {"additionalProperties": {"type": "string"}},
         }}}});
         let cases = [
@@ -86,6 +87,7 @@ mod tests {
             (".spec['a.b']", Some("spec.a.b")),
             (".spec.labels['x\\'y']", Some("spec.labels[x'y]")),
             (".spec.labels.x", Some("spec.labels[x]")),
+            (".spec.open.x", Some("spec.open[x]")),
             (".spec.other", None),
             ("spec", None),
             (".spec[0]", None),

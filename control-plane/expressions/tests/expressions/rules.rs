@@ -343,3 +343,14 @@ fn a_constant_pattern_may_repeat_a_unicode_class() {
         "a": {"type": "string", "maxLength": 128, "x-kubernetes-validations": rules}}});
     assert!(Rules::compile(&schema).is_ok());
 }
+
+#[test]
+fn a_rule_below_an_untyped_field_is_compiled_but_does_not_run() {
+    let schema = |rule: &str| {
+        let inner = json!({"type": "integer", "x-kubernetes-validations": [{"rule": rule}]});
+        let open = json!({"x-kubernetes-preserve-unknown-fields": true, "properties": {"a": inner}});
+        json!({"type": "object", "properties": {"open": open}})
+    };
+    assert_eq!(faults(&schema("other > 1")).len(), 1);
+    assert!(causes(&schema("self > 1"), &json!({"open": {"a": 0}}), None).is_empty());
+}

@@ -261,3 +261,12 @@ async fn removing_a_broken_conversion_webhook_unblocks_the_deletion_of_a_definit
     world.merge(&target, repair).await.unwrap();
     until("the CRD to go", async || world.read(&target).await.is_err_and(|why| why.code == 404)).await;
 }
+
+#[tokio::test]
+async fn the_accepted_list_kind_must_differ_from_the_kind() {
+    let world = world().await;
+    world.define().await;
+    let status = definitions("boats.example.com").subresource("status");
+    let patch = json!({"status": {"acceptedNames": {"listKind": "Boat"}}});
+    assert_eq!(world.merge(&status, patch).await.unwrap_err().code, 422);
+}

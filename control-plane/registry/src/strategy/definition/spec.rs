@@ -117,13 +117,16 @@ fn deprecation(path: &str, version: &Value, causes: &mut Vec<Cause>) {
         fault("must not be an empty string");
     } else if warning.len() > 256 {
         fault("must be <= 256 characters long");
-    } else if let Some(at) =
-        warning.find(|letter: char| letter.is_control() || letter.is_whitespace() && letter != ' ')
-    {
+    } else if let Some(at) = warning.find(is_unprintable) {
         fault(&format!(
             "must only contain printable UTF-8 characters; non-printable character found at index {at}"
         ));
     }
+}
+
+fn is_unprintable(letter: char) -> bool {
+    // Debug output has a long escape for invisible characters. After a space, it keeps combining marks.
+    letter.is_control() || format!(" {letter}").escape_debug().count() > 3
 }
 
 fn names(names: &Value, causes: &mut Vec<Cause>) {
@@ -312,6 +315,8 @@ mod tests {
             ("schema", json!({"openAPIV3Schema": {"type": "object"}}), Some("jsonPath")),
             ("additionalPrinterColumns", json!([column]), Some("format")),
             ("deprecationWarning", json!("a\u{2028}b"), Some("deprecationWarning")),
+            ("deprecationWarning", json!("a\u{202e}b"), Some("deprecationWarning")),
+            ("deprecationWarning", json!("\"e\u{301}\""), None),
         ] {
             let mut second = first.clone();
             (second["name"], second["storage"], second["deprecated"]) =

@@ -188,6 +188,9 @@ fn accepted_names(names: &Value, causes: &mut Vec<Cause>) {
             "plural" | "singular" => label(&path, value, causes),
             _ => each(&path, value, label, causes),
         }
+        if field == "listKind" && *value == names["kind"] {
+            causes.push(Cause::invalid(path, value, "must differ from the kind"));
+        }
     }
 }
 
