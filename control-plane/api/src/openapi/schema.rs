@@ -132,7 +132,9 @@ impl Schemas {
             if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(true)) {
                 // Publish a schema without properties. If any were listed, clients would reject all other
                 // fields.
-                return Some(object(json!({"type": "object"})));
+                schema.retain(|key, _| key == SELECTABLE);
+                schema.insert("type".into(), "object".into());
+                return Some(schema);
             }
             version_2::simplify(&mut schema);
         }

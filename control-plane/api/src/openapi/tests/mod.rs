@@ -210,6 +210,8 @@ fn v2_omits_properties_if_unknown_fields_are_preserved() {
     let all = described(&json!({"type": "object", preserve: true, "properties": {"n": {"type": "integer"}}}));
     assert_eq!((&all["type"], all.get("properties")), (&json!("object"), None));
     assert_eq!(all["x-kubernetes-group-version-kind"][0]["kind"], "Boat");
+    let selectable = "x-kubernetes-selectable-fields";
+    assert!(described(&json!({"type": "object", preserve: true, selectable: []}))[selectable].is_array());
 
     let some = described(&json!({"type": "object", "required": ["crew", "n"], "properties": {
         "n": {"type": "integer"},
