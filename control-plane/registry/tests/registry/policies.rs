@@ -308,7 +308,9 @@ async fn the_author_of_a_policy_or_binding_must_be_able_to_read_its_parameters()
     }
     world.caller = Caller::new("nobody", &[]);
     world.merge(&at(bindings, "a"), json!({"metadata": {"labels": {"a": "b"}}})).await.unwrap();
-    world.merge(&at(bindings, "a"), json!({"spec": {"policyName": "other"}})).await.unwrap_err();
+    for change in [json!({"policyName": "other"}), json!({"validationActions": ["Warn"]})] {
+        world.merge(&at(bindings, "a"), json!({"spec": change})).await.unwrap_err();
+    }
     world.merge(&at(policies, "p"), json!({"spec": {"paramKind": {"kind": "Pod"}}})).await.unwrap_err();
 }
 

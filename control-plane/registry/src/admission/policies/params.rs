@@ -9,8 +9,8 @@ use super::{
 };
 use crate::{admission::Request, strategy::rules::text};
 
-/// Checks that the author of a policy or binding may read the parameters that it newly references. A policy
-/// can reveal them in messages and mutations.
+/// Checks that the author of a policy or binding may read the parameters that it references. A policy can
+/// reveal them in messages and mutations.
 pub(in crate::admission) async fn authorize_parameters(
     request: &Request<'_>,
     object: &Value,
@@ -22,7 +22,9 @@ pub(in crate::admission) async fn authorize_parameters(
     let is_policy = request.is_for(GROUP, policies);
     let field = if is_policy { "paramKind" } else { "paramRef" };
     let spec = &object["spec"];
-    let is_same = |old: &Value| [field, "policyName"].iter().all(|key| old["spec"][key] == spec[key]);
+    // Any change to a binding's spec can reveal the parameters to other requests.
+    let is_same =
+        |old: &Value| if is_policy { old["spec"][field] == spec[field] } else { old["spec"] == *spec };
     let reference = &spec[field];
     if !reference.is_object() || request.old_object().is_some_and(is_same) {
         return Ok(());
