@@ -14,7 +14,8 @@ use registry::{
 use serde_json::{Value, json};
 
 use crate::{
-    custom::{boat, boats},
+    custom::{boat, boats, definition},
+    policies::bind,
     support::{World, as_node, at, config_map, gvr, pod, scope, service, world},
 };
 
@@ -550,5 +551,33 @@ async fn metadata_that_a_webhook_damages_is_repaired_with_a_warning() {
         let stored: Value = serde_json::from_slice(&written.json).unwrap();
         assert_eq!(stored["metadata"]["ownerReferences"], json!([owner()]), "{name}");
         assert_ne!(stored["metadata"]["managedFields"][0]["manager"], "x", "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_failed_conversion_follows_the_failure_policy_of_a_policy() {
+    let validating = json!({"validations": [{"expression": "true"}]});
+    let mutating = json!({"reinvocationPolicy": "Never",
+        "mutations": [{"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": "Object{}"}}]});
+    let mut conditional = mutating.clone();
+    conditional["matchConditions"] = json!([{"name": "c", "expression": "true"}]);
+    for (kind, mut spec, binding, code) in [
+        ("validating", validating, json!({"validationActions": ["Deny"]}), 422),
+        ("mutating", mutating, json!({}), 403),
+        ("mutating", conditional, json!({}), 403),
+    ] {
+        let (world, _) = with(|_, _| Err(CallError::Refused("down".into()))).await;
+        let mut defined = definition();
+        defined["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
+            "clientConfig": {"url": "https://x.io/convert"}, "conversionReviewVersions": ["v1"]}});
+        world.define_as(defined).await;
+        spec["matchConstraints"] = json!({"resourceRules": [{"apiGroups": ["example.com"],
+            "apiVersions": ["v1beta1"], "operations": ["CREATE"], "resources": ["boats"]}]});
+        for (name, failure_policy, expected) in [("a", "Ignore", Ok(())), ("b", "Fail", Err(code))] {
+            spec["failurePolicy"] = failure_policy.into();
+            bind(&world, kind, name, spec.clone(), binding.clone()).await;
+            let created = world.create_at(&boats("v1", ""), boat(name, json!({"sail": "gaff"}))).await;
+            assert_eq!(created.map(drop).map_err(|refused| refused.code), expected, "{spec}");
+        }
     }
 }

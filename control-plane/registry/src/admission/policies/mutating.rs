@@ -71,9 +71,11 @@ impl Mutation {
             }
             // The conditions are evaluated once, because a mutation often makes its own condition false.
             if !policy.conditions.is_empty() {
-                let variables = subject.cel_variables(*resource_index, object).await?;
+                let variables = subject.cel_variables(*resource_index, object).await;
                 let authorizer = request.authorizer();
-                let holds = policy.conditions.hold(&variables.with(&Value::Null, parameters, &authorizer));
+                let holds = variables.map_err(|why| why.message).and_then(|variables| {
+                    policy.conditions.hold(&variables.with(&Value::Null, parameters, &authorizer))
+                });
                 if let Err(why) = &holds {
                     fails(policy, Some(binding), why.clone(), Reason::Invalid);
                 }
@@ -130,7 +132,10 @@ async fn mutated(
     object: &Value,
 ) -> Result<Result<Option<Value>, String>, Status> {
     let Invocation { policy, resource_index, parameters, .. } = invocation;
-    let cel_variables = subject.cel_variables(*resource_index, object).await?;
+    let cel_variables = match subject.cel_variables(*resource_index, object).await {
+        Ok(variables) => variables,
+        Err(why) => return Ok(Err(why.message)),
+    };
     let namespace = subject.namespace_object().await?;
     let authorizer = request.authorizer();
     let inputs = cel_variables.with(&namespace, parameters, &authorizer);

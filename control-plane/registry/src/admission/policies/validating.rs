@@ -69,7 +69,7 @@ pub(in crate::admission) async fn validate(request: &Request<'_>, object: &Value
                 refused.get_or_insert((by, refusal));
             }
         }
-        if let Some(message) = verdict.annotation_fault.filter(|_| !policy.ignores_failure) {
+        if let Some(message) = verdict.fault.filter(|_| !policy.ignores_failure) {
             refused.get_or_insert((
                 policy_label(&policy.name, Some(&binding.name)),
                 Denial { message, reason: None },
@@ -111,8 +111,8 @@ struct Verdict {
     refusals: Vec<(usize, Denial)>,
     /// Keys and values for the audit log.
     annotations: Vec<(String, String)>,
-    /// The error from evaluating an audit annotation, if any.
-    annotation_fault: Option<String>,
+    /// The error from converting the object or evaluating an audit annotation. It ignores the binding's actions.
+    fault: Option<String>,
 }
 
 async fn evaluate_policy(
@@ -122,7 +122,10 @@ async fn evaluate_policy(
     object: &Value,
 ) -> Result<Verdict, Status> {
     let Invocation { policy, resource_index, parameters, .. } = invocation;
-    let cel_variables = subject.cel_variables(*resource_index, object).await?;
+    let cel_variables = match subject.cel_variables(*resource_index, object).await {
+        Ok(variables) => variables,
+        Err(why) => return Ok(Verdict { fault: Some(why.message), ..Verdict::default() }),
+    };
     let namespace = subject.namespace_object().await?;
     let authorizer = request.authorizer();
     let inputs = cel_variables.with(&namespace, parameters, &authorizer);
@@ -159,9 +162,9 @@ async fn evaluate_policy(
             Ok(Ok(Value::String(_) | Value::Null)) => {}
             Ok(_) => {
                 let why = format!("valueExpression '{}' must result in a string or null", expression.text);
-                verdict.annotation_fault = Some(why);
+                verdict.fault = Some(why);
             }
-            Err(why) => verdict.annotation_fault = Some(why),
+            Err(why) => verdict.fault = Some(why),
         }
     }
     Ok(verdict)
