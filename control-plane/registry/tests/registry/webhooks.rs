@@ -581,3 +581,13 @@ async fn a_failed_conversion_follows_the_failure_policy_of_a_policy() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_earliest_rejection_of_a_validating_webhook_is_reported() {
+    let world = world().await;
+    world.registry.set_webhooks(Arc::new(Hanging));
+    let all = ["hang", "deny"].map(|name| webhook(name, &["configmaps"], json!({})));
+    configure(&world, "validating", "all", json!(all)).await;
+    let refused = world.create("configmaps", config_map("c", json!({}))).await.unwrap_err();
+    assert_eq!(refused.code, 400, "{refused}");
+}

@@ -221,7 +221,7 @@ pub(super) async fn validate(request: &Request<'_>, object: &Value) -> Result<()
         })
         .collect();
     let verdicts: Vec<Result<(), Status>> =
-        stream::iter(verdicts).buffered(limits::WEBHOOKS_PARALLEL).collect().await;
+        stream::iter(verdicts).buffer_unordered(limits::WEBHOOKS_PARALLEL).collect().await;
     verdicts.into_iter().collect()
 }
 
