@@ -591,3 +591,11 @@ async fn the_earliest_rejection_of_a_validating_webhook_is_reported() {
     let refused = world.create("configmaps", config_map("c", json!({}))).await.unwrap_err();
     assert_eq!(refused.code, 400, "{refused}");
 }
+
+#[tokio::test]
+async fn a_patch_that_is_not_a_list_of_operations_follows_the_failure_policy() {
+    let (world, _) = with(|_, _| patch(&json!([[]]))).await;
+    let open = webhook("open", &["configmaps"], json!({"failurePolicy": "Ignore"}));
+    configure(&world, "mutating", "a", json!([open])).await;
+    world.create("configmaps", config_map("a", json!({}))).await.unwrap();
+}

@@ -13,7 +13,9 @@ pub(super) fn read(text: Option<&[u8]>) -> Result<Option<Value>, Failure> {
     match api::schema::parse_json(text).map_err(|why| undecodable(why.to_string()))?.value {
         Value::Null => Ok(None),
         Value::Array(operations) if operations.is_empty() => Ok(None),
-        operations @ Value::Array(_) => Ok(Some(operations)),
+        Value::Array(operations) if operations.iter().all(|one| one.is_object() || one.is_null()) => {
+            Ok(Some(Value::Array(operations)))
+        }
         _ => Err(undecodable("the patch must be a list of operations".into())),
     }
 }
