@@ -194,8 +194,8 @@ impl Options {
             self.admission.can_disable(name).map_err(|why| invalid("disabledAdmissionPlugins", &why))?;
         }
         for name in &self.enabled_admission_plugins {
-            // These checks always run, although not as plugins of these names.
-            let is_implied = matches!(name.as_str(), "ResourceQuota" | "NodeDeclaredFeatureValidator");
+            // Quota is always enforced, although not by a plugin.
+            let is_implied = name == "ResourceQuota";
             let why = if !is_implied && !self.admission.names().any(|known| known == name) {
                 format!("there is no admission plugin named {name:?}")
             } else if self.disabled_admission_plugins.contains(name) {

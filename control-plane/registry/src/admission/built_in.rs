@@ -54,6 +54,7 @@ built_in! {
     DefaultIngressClass,
     DenyServiceExternalIPs,
     PodTopologyLabels,
+    NodeDeclaredFeatureValidator,
     PodResizeValidator,
     // The next two plugins do not exist upstream.
     ResourceClaimAuthorization,
@@ -141,7 +142,9 @@ impl AdmissionPlugin for BuiltIn {
                 writes("services") && (is_enabled() || request.server_options().deny_service_external_ips)
             }
             Self::PodTopologyLabels => creates && request.is_for("", "pods"),
-            Self::PodResizeValidator => writes("pods") && request.subresource() == "resize",
+            Self::NodeDeclaredFeatureValidator | Self::PodResizeValidator => {
+                writes("pods") && request.subresource() == "resize"
+            }
             Self::ResourceClaimAuthorization => stores && request.resource().group == "resource.k8s.io",
             Self::ReservedAddresses => {
                 writes("services")
@@ -198,6 +201,7 @@ impl AdmissionPlugin for BuiltIn {
             }
             Self::ClusterTrustBundleAttest => certificates::check_attestation(request, object),
             Self::DenyServiceExternalIPs => external_ips::check(request, object),
+            Self::NodeDeclaredFeatureValidator => pod_resize::check_features(request, object).await,
             Self::PodResizeValidator => pod_resize::check(request, object).await,
             Self::ResourceClaimAuthorization => resource_claims::check(request, object).await,
             Self::ReservedAddresses => reserved_addresses::check(request, object).await,

@@ -1,5 +1,5 @@
-//! PodResizeValidator: rejects a resize that exceeds the node's allocatable resources or needs a feature that
-//! the node has not declared.
+//! PodResizeValidator and NodeDeclaredFeatureValidator: reject a resize that exceeds the node's allocatable
+//! resources or needs a feature that the node has not declared.
 
 use api::{
     Status, meta,
@@ -9,7 +9,7 @@ use api::{
 };
 use serde_json::Value;
 
-use super::{Operation, Request};
+use super::Request;
 use crate::strategy::rules::{items, text};
 
 /// Converts a quantity to the integer shown in error messages.
@@ -18,32 +18,42 @@ type Count = fn(Quantity) -> i64;
 /// The resources checked against the node's allocatable.
 const COUNTED: [(&str, Count); 2] = [("cpu", Quantity::millis), ("memory", Quantity::units)];
 
-/// Rejects a resize that the pod's node cannot satisfy.
-pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
-    let is_resize = request.operation() == Operation::Update
-        && request.is_for("", "pods")
-        && request.subresource() == "resize"
-        && request.old_object().is_some_and(|old| meta::generation(old) != meta::generation(pod));
-    let name = text(pod, "/spec/nodeName");
-    if !is_resize || name.is_empty() {
+/// Rejects a resize that needs a feature that the pod's node has not declared.
+pub(super) async fn check_features(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
+    let Some(old) = request.old_object() else { return Ok(()) };
+    // A resize that needs no feature does not depend on the node.
+    if missing_features(&Value::Null, old, pod).is_empty() {
         return Ok(());
     }
-    let Some(node) = request.find("", "nodes", "", name).await? else {
-        return Err(request.forbid(&format!("node {name:?} not found")));
-    };
-    let node = node.tree()?;
-    let lacking = request.old_object().map(|old| missing_features(&node, old, pod)).unwrap_or_default();
-    if !lacking.is_empty() {
-        let lacking = lacking.join(", ");
-        let why = format!("pod update requires features {lacking} which are not available on node {name:?}");
-        return Err(request.forbid(&why));
+    let Some(node) = node_of_resized(request, pod).await? else { return Ok(()) };
+    let (name, lacking) = (meta::name(&node), missing_features(&node, old, pod).join(", "));
+    if lacking.is_empty() {
+        return Ok(());
     }
+    let why = format!("pod update requires features {lacking} which are not available on node {name:?}");
+    Err(request.forbid(&why))
+}
+
+/// Rejects a resize that the pod's node cannot satisfy.
+pub(super) async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
+    let Some(node) = node_of_resized(request, pod).await? else { return Ok(()) };
     let Some((kind, why)) = resize_error(&node, pod) else { return Ok(()) };
     let mut status = request.forbid(&why);
     if let Some(details) = &mut status.details {
         details.causes.push(Cause { kind, message: String::new(), field: String::new() });
     }
     Err(status)
+}
+
+/// Returns the pod's node, or `None` if the pod is not bound or its spec is unchanged.
+async fn node_of_resized(request: &Request<'_>, pod: &Value) -> Result<Option<Value>, Status> {
+    let is_changed = request.old_object().is_some_and(|old| meta::generation(old) != meta::generation(pod));
+    let name = text(pod, "/spec/nodeName");
+    if !is_changed || name.is_empty() {
+        return Ok(None);
+    }
+    let node = request.find("", "nodes", "", name).await?;
+    node.ok_or_else(|| request.forbid(&format!("node {name:?} not found")))?.tree().map(Some)
 }
 
 /// Returns the features that the resize requires but that are missing from the node's

@@ -272,3 +272,12 @@ async fn mutating_admission_sees_the_status_that_a_create_discards() {
     assert_eq!(created["metadata"]["annotations"]["message"], "a");
     assert!(created["status"]["message"].is_null());
 }
+
+#[test]
+fn the_resize_validators_are_disabled_separately() {
+    for name in ["NodeDeclaredFeatureValidator", "PodResizeValidator"] {
+        Options { disabled_admission_plugins: vec![name.to_owned()], ..Options::default() }
+            .validate()
+            .unwrap();
+    }
+}
