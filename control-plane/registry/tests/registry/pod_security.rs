@@ -1,6 +1,7 @@
 //! Pod Security enforcement and warnings.
 
-use registry::{Options, PatchBody, pod_security::PodSecurityConfiguration};
+use api::KubernetesVersion;
+use registry::{Options, PatchBody, VersionSource, pod_security::PodSecurityConfiguration};
 use serde_json::{Value, json};
 
 use crate::support::{World, at, deployment, pod, with_options, world};
@@ -101,5 +102,20 @@ async fn decisions_are_audited_and_counted() {
             series.any(|(labels, count)| (labels[0].0, labels[0].1.as_str()) == label && *count == 1),
             "{counts:?}"
         );
+    }
+}
+
+#[tokio::test]
+async fn the_latest_standard_is_that_of_the_served_version() {
+    for (version, expected) in [(KubernetesVersion::V1_36, Err(403)), (KubernetesVersion::V1_37, Ok(()))] {
+        let world =
+            with_options(Options { version: VersionSource::new(move || version), ..Options::default() })
+                .await;
+        world.populate().await;
+        set_level(&world, "baseline").await;
+        let mut tuned = pod("p");
+        tuned["spec"]["securityContext"] =
+            json!({"sysctls": [{"name": "net.ipv4.tcp_notsent_lowat", "value": "1"}]});
+        assert_eq!(world.create("pods", tuned).await.map(drop).map_err(|refused| refused.code), expected);
     }
 }

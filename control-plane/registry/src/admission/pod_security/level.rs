@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
-use api::{Invalid, status::Cause};
+use api::{Invalid, KubernetesVersion, status::Cause};
 use serde::{Deserialize, Serialize};
 
 /// The prefix of Pod Security labels and audit annotations.
@@ -108,6 +108,13 @@ impl From<Version> for String {
 pub(super) struct Standard {
     pub(super) level: Level,
     pub(super) version: Version,
+}
+
+impl Standard {
+    /// Returns the standard without the rules of versions after `served`.
+    pub(super) fn limited_to(self, served: KubernetesVersion) -> Self {
+        Self { version: self.version.min(Version::Minor(served.minor().into())), ..self }
+    }
 }
 
 impl fmt::Display for Standard {

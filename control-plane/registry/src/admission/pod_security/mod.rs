@@ -16,7 +16,7 @@ mod namespace;
 mod pod;
 mod restricted;
 
-use api::{Status, pointer::Pointer as _, status::Cause};
+use api::{KubernetesVersion, Status, pointer::Pointer as _, status::Cause};
 pub use configuration::{PodSecurityConfiguration, PodSecurityDefaults, PodSecurityExemptions};
 use controls::Verdict;
 pub use level::{Level, Version};
@@ -43,9 +43,9 @@ struct Decision {
 }
 
 impl Decision {
-    fn of(policy: &Policy, pod: Pod<'_>, enforce: bool) -> Self {
-        let violated = |standard| {
-            let verdict = Verdict::of(standard, pod);
+    fn of(policy: &Policy, pod: Pod<'_>, enforce: bool, served: KubernetesVersion) -> Self {
+        let violated = |standard: Standard| {
+            let verdict = Verdict::of(standard.limited_to(served), pod);
             (!verdict.is_allowed()).then(|| format!("PodSecurity \"{standard}\": {}", verdict.details()))
         };
         let would = |standard| violated(standard).map(|what| format!("would violate {what}"));
@@ -105,7 +105,7 @@ pub(super) async fn check(request: &Request<'_>, object: &Value) -> Result<(), S
             faults.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
         record_error(request, false, &format!("Failed to parse policy: {}", faults.join(", ")));
     }
-    let decision = Decision::of(&policy, pod, is_pod);
+    let decision = Decision::of(&policy, pod, is_pod, request.server_options().version.now());
     if is_pod {
         record_enforcement(
             request,
@@ -207,11 +207,11 @@ mod tests {
         let why = "PodSecurity \"baseline:latest\": host namespaces (hostPID=true)";
         let (violates, would) = (Some(format!("violates {why}")), Some(format!("would violate {why}")));
         let refused = Decision { refused: violates, warning: None, violation: would.clone() };
-        assert_eq!(Decision::of(&policy, pod, true), refused);
+        assert_eq!(Decision::of(&policy, pod, true, KubernetesVersion::NEWEST), refused);
         let warned = Decision { refused: None, warning: would.clone(), violation: would };
-        assert_eq!(Decision::of(&policy, pod, false), warned);
+        assert_eq!(Decision::of(&policy, pod, false, KubernetesVersion::NEWEST), warned);
         let (policy, _) = Policy::read(label("privileged"), Policy::default());
-        assert_eq!(Decision::of(&policy, pod, true), Decision::default());
+        assert_eq!(Decision::of(&policy, pod, true, KubernetesVersion::NEWEST), Decision::default());
     }
 
     #[test]

@@ -70,7 +70,7 @@ fn exemption_warning(name: &str, policy: &Policy, defaults: &Policy, namespace: 
 async fn violations(request: &Request<'_>, namespace: &str, enforce: Standard) -> Vec<String> {
     let (mut found, mut sample) = (ViolationsByReason::default(), Sample::default());
     let pods = request.list_cached("", "pods", namespace);
-    let mut exempt = 0;
+    let (mut exempt, served) = (0, enforce.limited_to(request.server_options().version.now()));
     for (at, stored) in pods.iter().enumerate() {
         // Yield periodically, because checking thousands of pods is slow.
         if at % 64 == 63 {
@@ -81,7 +81,7 @@ async fn violations(request: &Request<'_>, namespace: &str, enforce: Standard) -
         }
         let Ok(tree) = stored.tree() else { continue };
         match Pod::of("", "pods", &tree).filter(|pod| !has_exempt_class(request, pod.spec)) {
-            Some(pod) => sample.offer(&tree, || Verdict::of(enforce, pod)),
+            Some(pod) => sample.offer(&tree, || Verdict::of(served, pod)),
             None => exempt += 1,
         }
     }
