@@ -464,3 +464,13 @@ async fn a_mutation_can_rename_a_new_object() {
         world.get("configmaps", name).await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn each_failed_mutation_is_a_cause_of_the_error() {
+    let world = world().await;
+    let failing = json_patch("JSONPatch{op: 'remove', path: '/absent'}");
+    let spec = json!({"reinvocationPolicy": "Never", "mutations": [failing, failing]});
+    bind(&world, "mutating", "p", spec, json!({})).await;
+    let refused = world.create("configmaps", config_map("c", json!({}))).await.unwrap_err();
+    assert_eq!(refused.details.unwrap().causes.len(), 2);
+}

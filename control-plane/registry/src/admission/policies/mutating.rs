@@ -53,8 +53,15 @@ impl Mutation {
         let subject = Subject::of(request);
         let mut refused: Option<Status> = None;
         let mut fails = |policy: &Policy, binding: Option<&Binding>, why: String, reason: Reason| {
-            if !policy.ignores_failure {
-                refused.get_or_insert_with(|| failure(request, policy, binding, &why, reason));
+            if policy.ignores_failure {
+                return;
+            }
+            let status = failure(request, policy, binding, &why, reason);
+            if let Some(first) = &mut refused {
+                let causes = status.details.map(|details| details.causes).unwrap_or_default();
+                first.details.get_or_insert_default().causes.extend(causes);
+            } else {
+                refused = Some(status);
             }
         };
         let misconfigured = |policy: &Policy, binding: Option<&Binding>, why: String| {
