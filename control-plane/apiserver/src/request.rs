@@ -228,7 +228,7 @@ fn decode_segments(raw: &[&str], head: usize) -> Result<Vec<String>, BadPath> {
     let mut out = Vec::with_capacity(raw.len());
     for (i, segment) in raw.iter().enumerate() {
         let decoded = query::decode(segment, false);
-        if decoded.is_empty() || decoded == "." || decoded == ".." || decoded.contains(['/', '\\', '\0']) {
+        if decoded.is_empty() || decoded == "." || decoded == ".." || decoded.contains(['/', '\0']) {
             return Err(BadPath);
         }
         // The path segment `proxy` is special only in the subresource position. In earlier positions, it is
@@ -381,6 +381,7 @@ mod tests {
             "/api/v1/namespaces/other/pods/foo/log",
             ["get", "", "v1", "other", "pods", "log", "foo"],
         );
+        check(M::DELETE, "/apis/g/v1/roles/CORP%5Cann", ["delete", "g", "v1", "", "roles", "", r"CORP\ann"]);
         check(M::GET, "/api/v1/pods?watch=1", ["watch", "", "v1", "", "pods", "", ""]);
         check(M::GET, "/api/v1/pods?watch=false", ["list", "", "v1", "", "pods", "", ""]);
         check(M::GET, "/api/v1/watch/namespaces/other/pods", ["watch", "", "v1", "other", "pods", "", ""]);
