@@ -228,7 +228,16 @@ fn decode_segments(raw: &[&str], head: usize) -> Result<Vec<String>, BadPath> {
     let mut out = Vec::with_capacity(raw.len());
     for (i, segment) in raw.iter().enumerate() {
         let decoded = query::decode(segment, false);
-        if decoded.is_empty() || decoded == "." || decoded == ".." || decoded.contains(['/', '\0']) {
+        // As upstream, the collection of an empty namespace is that of all namespaces.
+        let is_all = i == head + 1
+            && raw.len() == head + 3
+            && raw[head] == "namespaces"
+            && !is_namespace_subresource(&query::decode(raw[head + 2], false));
+        if (decoded.is_empty() && !is_all)
+            || decoded == "."
+            || decoded == ".."
+            || decoded.contains(['/', '\0'])
+        {
             return Err(BadPath);
         }
         // The path segment `proxy` is special only in the subresource position. In earlier positions, it is
@@ -257,8 +266,7 @@ fn locate(found: &mut Attributes, segments: &[String], raw: &[&str], query: &Que
     }
     if parts[0] == "namespaces" && parts.len() > 1 {
         found.namespace = parts[1].clone();
-        let of_namespace = |s: &String| s == "status" || s == "finalize";
-        if parts.len() > 2 && !of_namespace(&parts[2]) {
+        if parts.len() > 2 && !is_namespace_subresource(&parts[2]) {
             (parts, raw) = (&parts[2..], &raw[2..]);
         }
     }
@@ -276,6 +284,10 @@ fn locate(found: &mut Attributes, segments: &[String], raw: &[&str], query: &Que
     }
     refine_verb(found, query, watch_prefix);
     Ok(())
+}
+
+fn is_namespace_subresource(segment: &str) -> bool {
+    matches!(segment, "status" | "finalize")
 }
 
 fn refine_verb(found: &mut Attributes, query: &Query, watch_prefix: bool) {
@@ -382,6 +394,7 @@ mod tests {
             ["get", "", "v1", "other", "pods", "log", "foo"],
         );
         check(M::DELETE, "/apis/g/v1/roles/CORP%5Cann", ["delete", "g", "v1", "", "roles", "", r"CORP\ann"]);
+        check(M::GET, "/api/v1/namespaces//pods", ["list", "", "v1", "", "pods", "", ""]);
         check(M::GET, "/api/v1/pods?watch=1", ["watch", "", "v1", "", "pods", "", ""]);
         check(M::GET, "/api/v1/pods?watch=false", ["list", "", "v1", "", "pods", "", ""]);
         check(M::GET, "/api/v1/watch/namespaces/other/pods", ["watch", "", "v1", "other", "pods", "", ""]);
@@ -487,6 +500,8 @@ mod tests {
         let tricks = [
             "//api/v1/pods",
             "/api/v1//pods",
+            "/api/v1/namespaces//status",
+            "/api/v1/namespaces//pods/x",
             "/api/v1/namespaces/%2e%2e/pods",
             "/api/v1/namespaces/a%2fb/pods",
             "/api/v1/namespaces/../pods",
