@@ -319,8 +319,8 @@ impl Authorized<'_> {
 
 /// Rejects a body of another kind, whose sender may expect options that would be ignored.
 fn check_delete_options(body: &Value) -> Result<(), Status> {
-    let kind = body["kind"].as_str().unwrap_or("DeleteOptions");
-    if kind == "DeleteOptions" {
+    let kind = body["kind"].as_str().unwrap_or_default();
+    if matches!(kind, "" | "DeleteOptions") {
         return Ok(());
     }
     Err(Status::bad_request(format!("decoded object cannot be converted to DeleteOptions: {kind}")))

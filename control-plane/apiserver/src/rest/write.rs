@@ -159,7 +159,7 @@ fn delete_options(context: &Context, bytes: &[u8]) -> Result<Value, Status> {
     }
     let kind = GroupVersionKind::new("", "v1", "DeleteOptions");
     let decoded = body::decode(&context.headers, &kind, bytes, FieldValidation::Ignore)?;
-    if !decoded.value.is_object() {
+    if !decoded.value.is_object() && !decoded.value.is_null() {
         return Err(body::decode_error(&kind, "a JSON object is expected", bytes));
     }
     options::delete(&context.query, Some(decoded.value))

@@ -100,6 +100,8 @@ async fn malformed_requests_get_upstream_status_codes() {
         (Method::GET, "/api/v1/nodes/a%25b", "", vec![], 400),
         (Method::GET, "/api/v1/nodes/none/proxy/x?dryRun=All", "", vec![], 400),
         (Method::DELETE, "/api/v1/nodes?ignoreStoreReadErrorWithClusterBreakingPotential", "", vec![], 422),
+        (Method::DELETE, "/api/v1/nodes/none", "application/json", b"null".to_vec(), 404),
+        (Method::DELETE, "/api/v1/nodes/none", "application/json", br#"{"kind": ""}"#.to_vec(), 404),
         (Method::GET, "/api/v1/pods?limit=x", "", vec![], 400),
     ];
     for (method, path, media, body, code) in table {
