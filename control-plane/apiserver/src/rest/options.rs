@@ -175,8 +175,11 @@ pub fn fence(headers: &HeaderMap) -> Result<Option<Fence>, Status> {
 }
 
 fn manager_of_agent(headers: &HeaderMap) -> String {
-    let agent = headers.get(header::USER_AGENT).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    agent.split('/').next().unwrap_or_default().chars().take(FIELD_MANAGER_BYTES_MAX).collect()
+    let agent =
+        headers.get(header::USER_AGENT).map(|v| String::from_utf8_lossy(v.as_bytes())).unwrap_or_default();
+    let mut name: String = agent.chars().take_while(|c| *c != '/').filter(|c| !c.is_control()).collect();
+    name.truncate(name.floor_char_boundary(FIELD_MANAGER_BYTES_MAX));
+    name
 }
 
 /// Returns the `DeleteOptions` from the body, or from the query parameters if the body is empty.
@@ -210,13 +213,15 @@ mod tests {
     use super::*;
 
     fn headers(agent: &str) -> HeaderMap {
-        HeaderMap::from_iter([(header::USER_AGENT, agent.parse().unwrap())])
+        HeaderMap::from_iter([(header::USER_AGENT, http::HeaderValue::from_bytes(agent.as_bytes()).unwrap())])
     }
 
     #[test]
     fn the_user_agent_names_the_field_manager() {
         let agent = headers("kubectl/v1.32 (linux/amd64)");
         assert_eq!(write(&Query::default(), &agent, "CreateOptions").unwrap().field_manager, "kubectl");
+        assert_eq!(manager_of_agent(&headers("my\ttool/1 (Zürich)")), "mytool");
+        assert_eq!(manager_of_agent(&headers(&"ü".repeat(100))), "ü".repeat(64));
         let named = Query::parse("fieldManager=me");
         assert_eq!(write(&named, &agent, "CreateOptions").unwrap().field_manager, "me");
     }
