@@ -92,8 +92,8 @@ pub(super) async fn create_object(
         let write = Write { target: &target, applied, ..call.write(row, &now, &admission_warnings) };
         let is_plain = !applied && draft.at("/metadata/managedFields").is_none();
         let mut apart = (is_plain && write.can_split(Operation::Create).await?).then(Unparsed::default);
-        // Mutating admission sees the submitted status, although it is neither owned nor stored.
-        let status = if ignores_status { take(&mut draft, &["status"]) } else { None };
+        // Mutating admission sees the submitted status, although it is never owned and usually not stored.
+        let status = if row.has_status() { take(&mut draft, &["status"]) } else { None };
         write.track(None, &mut draft, apart.as_mut()).await?;
         if let Some(status) = status {
             set(&mut draft, &["status"], status);

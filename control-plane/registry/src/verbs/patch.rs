@@ -41,9 +41,14 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
     check_scope(&row, &target.scope.namespace, true)?;
     let (kind, schema, versions) = (facet.kind(&row), facet.schema(&row), OtherVersions::new(core, &row));
     let patcher = Patcher { row: &row, target, options, facet, kind, schema, versions };
+    // An apply never owns the status through the main resource, but a new Node starts with it.
+    let mut initial_status = None;
     if let PatchBody::Apply { object, .. } = &mut body {
         decode::check_applied(&patcher.kind, patcher.schema.as_ref(), object)?;
         metadata::identify(&row, target, object)?;
+        if facet == Facet::Main && row.strategy.creates_with_status() {
+            initial_status = object.get("status").cloned();
+        }
         facet.restrict_applied(&row, object);
         if options.field_manager.is_empty() {
             return Err(Status::failure(
@@ -76,6 +81,9 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
             return Err(Status::conflict(&row.group_resource(), &target.name, &why));
         }
         let mut object = patcher.applied(patcher.schema.as_ref(), None, object, *force)?;
+        if let Some(status) = &initial_status {
+            set(&mut object, &["status"], status.clone());
+        }
         decode::check(&patcher.kind, patcher.schema.as_ref(), &mut object, FieldValidation::Ignore)?;
         decode::to_stored(&row, &mut object);
         match create_object(call, &row, object, Vec::new(), true).await {

@@ -132,3 +132,18 @@ async fn a_create_keeps_the_supplied_owners_of_absent_fields() {
     let created = world.create("configmaps", object).await.unwrap();
     assert_eq!(owned(&created, "me"), json!({"f:data": {"f:absent": {}}}));
 }
+
+#[tokio::test]
+async fn a_new_node_keeps_its_status_without_an_owner() {
+    let world = world().await;
+    let node = |name: &str| json!({"metadata": {"name": name, "labels": {"a": "b"}}, "status": {"capacity": {"cpu": "2"}}});
+    let options = WriteOptions { field_manager: "me".into(), ..WriteOptions::default() };
+    let patch = PatchBody::Apply { object: node("applied"), force: false };
+    world.registry.patch(&world.caller, &at("nodes", "applied"), patch, &options).await.unwrap();
+    world.registry.create(&world.caller, &at("nodes", ""), node("posted"), &options).await.unwrap();
+    for name in ["applied", "posted"] {
+        let stored = world.get("nodes", name).await.unwrap();
+        assert_eq!(stored["status"]["allocatable"]["cpu"], "2", "{name}");
+        assert_eq!(owned(&stored, "me").get("f:status"), None, "{name}");
+    }
+}
