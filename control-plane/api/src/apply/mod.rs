@@ -84,6 +84,9 @@ pub fn apply(
         // `before-first-apply`.
         let mut fields = walk::compare(table, ty, &empty, live).changed();
         fields.strip_identity();
+        if manager.subresource == "scale" {
+            fields = fields.intersect(&walk::fields(table, ty, applied));
+        }
         managers.add_update(&Manager { name: BEFORE_FIRST_APPLY, ..manager.clone() }, fields);
     }
     let mut named = walk::fields(table, ty, applied);

@@ -221,7 +221,12 @@ impl Patcher<'_> {
             }
             // A `Scale` has no owners of its own, so only its parent can report a conflict.
             PatchBody::Apply { object, force } => {
-                self.applied(self.schema.as_ref(), Some(view), object, *force || self.facet == Facet::Scale)
+                let mut live = Cow::Borrowed(view);
+                // An apply gives all fields of an untracked object an owner, so hide those of other facets.
+                if view["metadata"].get("managedFields").is_none() {
+                    self.facet.restrict_applied(self.row, live.to_mut());
+                }
+                self.applied(self.schema.as_ref(), Some(&*live), object, *force || self.facet == Facet::Scale)
             }
         }
     }

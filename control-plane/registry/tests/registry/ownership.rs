@@ -147,3 +147,20 @@ async fn a_new_node_keeps_its_status_without_an_owner() {
         assert_eq!(owned(&stored, "me").get("f:status"), None, "{name}");
     }
 }
+
+#[tokio::test]
+async fn the_first_apply_to_a_subresource_assigns_no_other_fields() {
+    let world = world().await;
+    for (subresource, root) in [("status", "status"), ("scale", "spec")] {
+        let target = at("deployments", subresource);
+        world.create("deployments", deployment(subresource)).await.unwrap();
+        world.merge(&target, json!({"metadata": {"managedFields": [{}]}})).await.unwrap();
+        let options = WriteOptions { field_manager: "me".into(), ..WriteOptions::default() };
+        let patch = PatchBody::Apply { object: json!({root: {"replicas": 7}}), force: true };
+        world.registry.patch(&world.caller, &target.subresource(subresource), patch, &options).await.unwrap();
+        let stored = world.get("deployments", subresource).await.unwrap();
+        assert_eq!(stored[root]["replicas"], 7);
+        assert!(stored["spec"]["template"].is_object());
+        assert_eq!(owned(&stored, "before-first-apply").get("f:spec"), None, "{subresource}");
+    }
+}
