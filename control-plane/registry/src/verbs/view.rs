@@ -73,7 +73,8 @@ impl Core {
             }
         };
         // The status can be changed only through its subresource.
-        if facet == Facet::Main && row.has_status() && !row.strategy.creates_with_status() {
+        if facet == Facet::Main && row.has_status() && (old.is_some() || !row.strategy.creates_with_status())
+        {
             copy(before, &mut after, &["status"]);
         }
         metadata::keep_identity(before, &mut after);

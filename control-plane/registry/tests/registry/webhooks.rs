@@ -105,6 +105,19 @@ async fn mutating_webhooks_see_earlier_mutations() {
 }
 
 #[tokio::test]
+async fn a_webhook_sets_the_status_of_a_node_only_on_create() {
+    let (world, _) = with(|_, request| {
+        let status = json!({"nodeInfo": {"bootID": request["operation"]}});
+        patch(&json!([{"op": "add", "path": "/status", "value": status}]))
+    })
+    .await;
+    configure(&world, "mutating", "a", json!([webhook("status", &["nodes"], json!({}))])).await;
+    world.create("nodes", json!({"metadata": {"name": "new"}})).await.unwrap();
+    let updated = world.merge(&at("nodes", "new"), json!({"spec": {"unschedulable": true}})).await.unwrap();
+    assert_eq!(updated["status"]["nodeInfo"]["bootID"], "CREATE");
+}
+
+#[tokio::test]
 async fn pod_fields_added_by_a_webhook_are_defaulted() {
     let (world, fake) = with(|name, request| match name {
         "add" => patch(&json!([{"op": "add", "path": "/spec/initContainers",
