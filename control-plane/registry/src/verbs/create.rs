@@ -66,11 +66,9 @@ pub(super) async fn create_object(
     metadata::clear_system_fields(&mut object);
     let ignores_status = row.has_status() && !row.strategy.creates_with_status();
     let has_default_labels = metadata::default_labels(row, &mut object);
-    let prefix = match meta::name(&object) {
-        "" => object.at("/metadata/generateName").and_then(Value::as_str).map(str::to_owned),
-        _ => None,
-    };
-    let prefix = prefix.filter(|prefix| !prefix.is_empty());
+    let prefix = object.at("/metadata/generateName").and_then(Value::as_str).filter(|text| !text.is_empty());
+    let has_prefix = prefix.is_some();
+    let prefix = prefix.filter(|_| meta::name(&object).is_empty()).map(str::to_owned);
     let attempts = if prefix.is_some() || row.strategy.claims().is_some() || options.fence.is_some() {
         limits::CLAIM_ATTEMPTS_MAX
     } else {
@@ -137,13 +135,9 @@ pub(super) async fn create_object(
             Outcome::Conflict(_) if prefix.is_some() && collisions < limits::GENERATE_NAME_ATTEMPTS => {
                 collisions += 1
             }
-            Outcome::Conflict(_) if prefix.is_some() => {
-                let message = "the server was not able to generate a unique name for the object";
-                return Err(Status::failure(Reason::AlreadyExists, message));
-            }
             Outcome::Conflict(found) => {
                 let found = found.and_then(|kv| call.core.cache_on_demand(row).ok()?.object(&kv));
-                return Err(already_exists(row, &target.name, found.as_deref()));
+                return Err(already_exists(row, &target.name, found.as_deref(), has_prefix));
             }
             Outcome::SideConflict => {}
         }
@@ -152,8 +146,12 @@ pub(super) async fn create_object(
 }
 
 /// Returns the error for a name that is taken. Clients look for the prefix to decide whether to wait.
-fn already_exists(row: &Resource, name: &str, found: Option<&Encoded>) -> Status {
+fn already_exists(row: &Resource, name: &str, found: Option<&Encoded>, has_prefix: bool) -> Status {
     let mut status = Status::already_exists(&row.group_resource(), name);
+    // With `generateName`, another attempt may choose a free name.
+    if has_prefix {
+        status.details.get_or_insert_default().retry_after_seconds = Some(1);
+    }
     if found.and_then(|found| found.tree().ok()).is_some_and(|found| meta::is_terminating(&found)) {
         status.message.insert_str(0, "object is being deleted: ");
     }

@@ -192,3 +192,14 @@ async fn an_object_may_not_be_too_large() {
     .await;
     assert_eq!(status.code, 413, "{status}");
 }
+
+#[tokio::test]
+async fn a_name_conflict_invites_a_retry_only_with_a_prefix() {
+    let world = world().await;
+    world.create("configmaps", json!({"metadata": {"name": "a"}})).await.unwrap();
+    for (prefix, delay_s) in [("", None), ("a-", Some(1))] {
+        let object = json!({"metadata": {"name": "a", "generateName": prefix}});
+        let refused = world.create("configmaps", object).await.unwrap_err();
+        assert_eq!((refused.code, refused.details.unwrap().retry_after_seconds), (409, delay_s));
+    }
+}
