@@ -236,7 +236,7 @@ impl attempts::Write for Removal<'_> {
             admission::admit(&Request { deletion, is_collection, ..request }, Value::Null).await?;
         }
         let outcome = match plan_deletion(row, parsed_options, &old, &now) {
-            DeletionPlan::MarkAndRemove(object) if !call.options.dry_run => {
+            DeletionPlan::MarkAndRemove(object) => {
                 match write.put(Some(&old), current.revision, admission::terminating(object), fresh).await {
                     Ok(Outcome::Done { revision, stored }) => {
                         let last = write.response_body(&stored, revision).await?;
@@ -259,9 +259,7 @@ impl attempts::Write for Removal<'_> {
                     },
                 }
             }
-            DeletionPlan::Remove | DeletionPlan::MarkAndRemove(_) => {
-                write.remove(&old, current.revision, fresh).await?
-            }
+            DeletionPlan::Remove => write.remove(&old, current.revision, fresh).await?,
             DeletionPlan::Unchanged => {
                 let json = core.show(row, Facet::Main, current.json.bytes()).await?;
                 return Ok(Attempt::Unchanged(Deleted::Terminating(json)));

@@ -299,3 +299,13 @@ async fn a_terminating_object_keeps_its_name_and_the_order_of_its_finalizers() {
     let taken = world.create("configmaps", object).await.unwrap_err();
     assert!(taken.message.starts_with("object is being deleted: "), "{taken}");
 }
+
+#[tokio::test]
+async fn a_dry_run_returns_a_removed_pod_as_terminating() {
+    let world = world().await;
+    let created = world.create("pods", pod("p")).await.unwrap();
+    let deleted = world.delete("pods", "p", json!({"dryRun": ["All"]})).await.unwrap();
+    let Deleted::Removed(json) = deleted else { panic!("not removed: {deleted:?}") };
+    assert!(api::meta::is_terminating(&serde_json::from_slice::<Value>(&json).unwrap()));
+    assert_eq!(world.get("pods", "p").await.unwrap()["metadata"], created["metadata"]);
+}
