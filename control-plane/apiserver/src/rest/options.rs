@@ -132,7 +132,9 @@ pub fn write(query: &Query, headers: &HeaderMap, kind: &str) -> Result<WriteOpti
         all if all.iter().all(|v| *v == "All") => true,
         all => return Err(invalid(kind, Cause::not_supported("dryRun", &json!(all), &["All"]))),
     };
-    let field_validation = match query.get("fieldValidation").unwrap_or_default() {
+    // A deletion has no field options, so it ignores even invalid ones.
+    let field_option = |name| query.get(name).filter(|_| kind != "DeleteOptions").unwrap_or_default();
+    let field_validation = match field_option("fieldValidation") {
         "" | "Warn" => FieldValidation::Warn,
         "Strict" => FieldValidation::Strict,
         "Ignore" => FieldValidation::Ignore,
@@ -141,7 +143,7 @@ pub fn write(query: &Query, headers: &HeaderMap, kind: &str) -> Result<WriteOpti
             return Err(invalid(kind, Cause::not_supported("fieldValidation", &other.into(), &known)));
         }
     };
-    let field_manager = match query.get("fieldManager").unwrap_or_default() {
+    let field_manager = match field_option("fieldManager") {
         "" => manager_of_agent(headers),
         given => check_field_manager(given, kind).map(|()| given.to_owned())?,
     };
@@ -255,6 +257,8 @@ mod tests {
         for bad in ["resourceVersionMatch=Exact", "resourceVersion=1&resourceVersionMatch=X"] {
             assert_eq!(list(&Query::parse(bad)).unwrap_err().code, 422, "{bad}");
         }
+        write(&Query::parse("fieldValidation=Maybe&fieldManager=%07"), &HeaderMap::new(), "DeleteOptions")
+            .unwrap();
         assert_eq!(list(&Query::parse("limit=x")).unwrap_err().code, 400);
         assert_eq!(list(&Query::parse("sendInitialEvents=false")).unwrap_err().code, 422);
         for bad in [
