@@ -39,6 +39,9 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
     let facet = Facet::of(&row, &target.subresource)?;
     row.require_verb("patch")?;
     check_scope(&row, &target.scope.namespace, true)?;
+    if row.is_custom() && matches!(body, PatchBody::Strategic(_)) {
+        return Err(unsupported_format());
+    }
     let (kind, schema, versions) = (facet.kind(&row), facet.schema(&row), OtherVersions::new(core, &row));
     let patcher = Patcher { row: &row, target, options, facet, kind, schema, versions };
     // An apply never owns the status through the main resource, but a new Node starts with it.
@@ -112,6 +115,13 @@ fn reads(body: &PatchBody) -> Reads {
 /// or its result.
 fn invalid_patch(bad_value: String, why: &str) -> Status {
     Status::invalid("", "", "", vec![Cause::invalid("patch", &Value::String(bad_value), why)])
+}
+
+/// Returns the 415 error for a strategic merge patch of a kind without merge strategies.
+fn unsupported_format() -> Status {
+    let message = "the body of the request was in an unknown format - accepted media types include: \
+        application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
+    Status::failure(Reason::UnsupportedMediaType, message)
 }
 
 struct Patcher<'a> {
@@ -207,10 +217,7 @@ impl Patcher<'_> {
             PatchBody::Json(patch) => patch::json(view, patch),
             PatchBody::Merge(patch) => patch::merge(view, patch),
             PatchBody::Strategic(patch) => {
-                let schema = self.schema.as_ref().filter(|_| !self.row.is_custom()).ok_or_else(|| {
-                    let message = "the body of the request was in an unknown format - accepted media types include: application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
-                    Status::failure(Reason::UnsupportedMediaType, message)
-                })?;
+                let schema = self.schema.as_ref().ok_or_else(unsupported_format)?;
                 let mut patched = patch::strategic::apply(schema.table(), schema.ty, view, patch)?;
                 // Upstream ignores `apiVersion` and `kind` in this type of patch. For example, Ansible
                 // patches the `scale` subresource with `kind: Deployment`.

@@ -306,6 +306,14 @@ async fn a_status_gets_its_defaults_before_its_rules_are_applied() {
 }
 
 #[tokio::test]
+async fn a_strategic_patch_is_unsupported_even_for_a_missing_custom_resource() {
+    let world = world().await;
+    world.define().await;
+    let refused = world.patch(&boats("v1", "none"), PatchBody::Strategic(json!({}))).await.unwrap_err();
+    assert_eq!(refused.code, 415);
+}
+
+#[tokio::test]
 async fn a_strategic_patch_of_the_scale_may_name_the_kind_of_the_parent() {
     let world = world().await;
     world.create("deployments", crate::support::deployment("web")).await.unwrap();
