@@ -28,8 +28,8 @@ fn add_scalars(table: &Table, ty: TypeId, value: &mut Value) {
             for field in fields {
                 if let Some(value) = map.get_mut(&field.name) {
                     add_scalars(table, field.ty, value);
-                } else if !matches!(table.get(field.ty).shape, Shape::Object { .. })
-                    && let Some(zero) = zero(table, field)
+                } else if let Some(zero) = zero(table, field)
+                    && !zero.as_object().is_some_and(Map::is_empty)
                 {
                     map.insert(field.name.clone(), zero);
                 }
