@@ -18,6 +18,9 @@ intended:
 - reason: An apply may omit the name.
   cases: '\S+ apply (omit \.metadata|null \.metadata\.name)'
   lines: ['code: 400 => 200']
+- reason: An apply to the main resource does not check the list items of the status, which it ignores.
+  cases: '\w+/\w+ apply null \.status\..*\]'
+  lines: ['code: 500 => 200']
 - reason: A patch that removes the resource version is unconditional.
   cases: '\S+ (json omit|(merge|strategic|json|apply) null) \.metadata\.resourceVersion'
   lines: ['code: 422 => 200']
@@ -33,8 +36,8 @@ intended:
 
 older reference:
 - reason: An apply that empties a struct keeps the struct. In 1.34, pruning turns it into null.
-  cases: '\S+ apply (change .*\.(httpGet|csi|service|parameters|behavior|rollingUpdate|spec\.template)|omit .*\.partition)'
-  lines: ['cause .*', 'code: 200 => 422', '\.spec\.(behavior|updateStrategy)\..*: \(absent\) => .*', '\.metadata\.generation: 2 => 1']
+  cases: '\S+ apply (change .*\.(httpGet|csi|service|parameters|behavior|ordinals|rollingUpdate|spec\.template)|omit .*\.(partition|start))'
+  lines: ['cause .*', 'code: 200 => 422', '\.spec\.(behavior|ordinals|updateStrategy)\..*: \(absent\) => .*', '\.metadata\.generation: 2 => 1']
 - reason: A StatefulSet's maxUnavailable has a default.
   cases: 'StatefulSet/.*'
   lines: ['\.spec\.updateStrategy\.rollingUpdate\.maxUnavailable: \(absent\) => 1']
