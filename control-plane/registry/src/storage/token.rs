@@ -49,9 +49,30 @@ impl Token {
         if token.rv == 0 || token.rv < -1 {
             return Err(invalid("incorrect encoded start resourceVersion"));
         }
-        if token.start.is_empty() || token.start.starts_with('/') || token.start.contains("..") {
+        // Only a whole segment is invalid: `a..b` is a valid name for a Role or an Event.
+        if token.start.split('/').any(|segment| matches!(segment, "" | "..")) {
             return Err(invalid(&format!("{:?}", token.start)));
         }
         Ok(token)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_continues_at_any_valid_name() {
+        for (start, is_valid) in [
+            ("shop/a", true),
+            ("shop/a..b", true),
+            ("..a", true),
+            ("", false),
+            ("/a", false),
+            ("../a", false),
+            ("shop/../a", false),
+        ] {
+            assert_eq!(Token::parse(&Token::new(7, start).encode()).is_ok(), is_valid, "{start}");
+        }
     }
 }
