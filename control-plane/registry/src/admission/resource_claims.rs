@@ -80,8 +80,10 @@ fn status_permission_errors(request: &Request<'_>, old: &Value, new: &Value) -> 
                 .any(|verb| request.is_allowed(&format!("{prefix}{verb}"), GROUP, &resource, namespace, name))
     };
     let mut causes = Vec::new();
-    let is_kept = |field: &str| same(old.at(field), new.at(field));
-    if !(is_kept("/status/allocation") && is_kept("/status/reservedFor") || may("binding", "", "", "")) {
+    // An empty allocation differs from an absent one, because it marks the claim as allocated.
+    let keeps_binding = old["status"]["allocation"] == new["status"]["allocation"]
+        && same(old.at("/status/reservedFor"), new.at("/status/reservedFor"));
+    if !(keeps_binding || may("binding", "", "", "")) {
         let why = "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", verb=\"update\" permission";
         causes.push(Cause::forbidden("status", why));
     }

@@ -137,6 +137,14 @@ async fn status_write_permission_does_not_permit_allocation() {
 }
 
 #[tokio::test]
+async fn an_empty_allocation_needs_the_binding_permission() {
+    let mut world = world().await;
+    create(&world, "resourceclaims", "c", requesting(json!({"deviceClassName": "gpu"}))).await.unwrap();
+    world.caller = Caller { user: "driver".into(), ..Caller::default() };
+    refused(status(&world, json!({"allocation": {}})).await, "resourceclaims/binding");
+}
+
+#[tokio::test]
 async fn admin_access_needs_a_label_on_the_namespace() {
     let world = world().await;
     let spec = requesting(json!({"deviceClassName": "gpu", "adminAccess": true}));
