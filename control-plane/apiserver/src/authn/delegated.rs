@@ -21,13 +21,17 @@ pub struct Options {
     pub requestheader_client_ca_file: Option<PathBuf>,
     /// Allowed common names in the proxies' client certificates. An empty list allows any name.
     pub requestheader_allowed_names: Vec<String>,
-    /// Headers to check for the user name; the first one present is used. Defaults to `X-Remote-User`.
+    /// Headers to check for the user name; the first one present is used.
+    /// If all four header lists are empty, `X-Remote-User` is used.
     pub requestheader_username_headers: Vec<String>,
-    /// Headers to check for the user's UID; the first one present is used. Defaults to `X-Remote-Uid`.
+    /// Headers to check for the user's UID; the first one present is used.
+    /// If all four header lists are empty, `X-Remote-Uid` is used.
     pub requestheader_uid_headers: Vec<String>,
-    /// Headers to check for groups. Defaults to `X-Remote-Group`.
+    /// Headers to check for groups.
+    /// If all four header lists are empty, `X-Remote-Group` is used.
     pub requestheader_group_headers: Vec<String>,
-    /// Header prefixes for the user's extra attributes. Defaults to `X-Remote-Extra-`.
+    /// Header prefixes for the user's extra attributes.
+    /// If all four header lists are empty, `X-Remote-Extra-` is used.
     pub requestheader_extra_headers_prefix: Vec<String>,
 }
 
@@ -39,10 +43,10 @@ impl Default for Options {
             token_webhook_cache_ttl_s: limits::TOKEN_WEBHOOK_TTL_S,
             requestheader_client_ca_file: None,
             requestheader_allowed_names: Vec::new(),
-            requestheader_username_headers: vec!["X-Remote-User".into()],
-            requestheader_uid_headers: vec!["X-Remote-Uid".into()],
-            requestheader_group_headers: vec!["X-Remote-Group".into()],
-            requestheader_extra_headers_prefix: vec!["X-Remote-Extra-".into()],
+            requestheader_username_headers: Vec::new(),
+            requestheader_uid_headers: Vec::new(),
+            requestheader_group_headers: Vec::new(),
+            requestheader_extra_headers_prefix: Vec::new(),
         }
     }
 }

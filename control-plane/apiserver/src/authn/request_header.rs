@@ -20,17 +20,28 @@ pub(super) struct Names {
 }
 
 impl Names {
+    /// Uses the standard names only if `options` has none. A proxy removes only its own headers from client
+    /// requests, so trusting any other would let clients choose their groups.
     pub(super) fn new(options: &Options) -> Result<Self, String> {
         let names = |all: &[String]| -> Result<Vec<HeaderName>, String> {
             all.iter()
                 .map(|name| name.parse().map_err(|_| format!("{name:?} is not a valid header name")))
                 .collect()
         };
-        Ok(Self {
+        let named = Self {
             user: names(&options.requestheader_username_headers)?,
             uid: names(&options.requestheader_uid_headers)?,
             groups: names(&options.requestheader_group_headers)?,
             extra_prefixes: names(&options.requestheader_extra_headers_prefix)?,
+        };
+        if [&named.user, &named.uid, &named.groups, &named.extra_prefixes].iter().any(|all| !all.is_empty()) {
+            return Ok(named);
+        }
+        Ok(Self {
+            user: vec![HeaderName::from_static("x-remote-user")],
+            uid: vec![HeaderName::from_static("x-remote-uid")],
+            groups: vec![HeaderName::from_static("x-remote-group")],
+            extra_prefixes: vec![HeaderName::from_static("x-remote-extra-")],
         })
     }
 
@@ -73,6 +84,22 @@ impl Names {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_standard_headers_are_trusted_only_if_none_is_named() {
+        let mut headers = HeaderMap::new();
+        for name in ["x-remote-user", "x-remote-uid", "x-remote-group", "x-remote-extra-a"] {
+            headers.insert(name, HeaderValue::from_static("ann"));
+        }
+        let identity = |options: &Options| Names::new(options).unwrap().identity(&headers).unwrap().unwrap();
+        let standard = identity(&Options::default());
+        assert!(
+            standard.is_in("ann") && standard.caller.uid == "ann" && standard.caller.extra.contains_key("a")
+        );
+        let named =
+            Options { requestheader_username_headers: vec!["X-Remote-User".into()], ..Options::default() };
+        assert_eq!(identity(&named), Identity::new("ann", &[]));
+    }
 
     #[test]
     fn headers_with_custom_names_are_removed() {
