@@ -192,7 +192,7 @@ impl Event {
             Decision::NoOpinion(why) | Decision::Deny(why) | Decision::Departed(why) => {
                 (Some("forbid"), why.as_str())
             }
-            Decision::Failed(_) => (None, "internal error"),
+            Decision::Failed(_) | Decision::DeniedOnError(_) => (None, "internal error"),
         };
         let reason = &reason[..reason.floor_char_boundary(limits::AUDIT_REASON_BYTES_MAX)];
         self.annotations.extend(decided.map(|decided| (DECISION.to_owned(), decided.to_owned())));

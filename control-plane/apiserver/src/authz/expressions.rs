@@ -68,8 +68,8 @@ impl Authorization for ByRoles {
             Verdict::Allow(reason) => Decision { allowed: true, reason, error: None },
             Verdict::NoOpinion(reason)
             | Verdict::Deny(reason)
-            | Verdict::Departed(reason)
             | Verdict::DeniedOnError(reason)
+            | Verdict::Departed(reason)
             | Verdict::Failed(reason) => Decision { allowed: false, reason, error: None },
         }
     }

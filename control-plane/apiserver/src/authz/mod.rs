@@ -49,6 +49,8 @@ pub enum Decision {
     Departed(String),
     /// No authorizer allowed the request, and one failed.
     Failed(String),
+    /// Denied without consulting later authorizers, because a webhook failed or contradicted itself.
+    DeniedOnError(String),
 }
 
 impl Decision {
@@ -57,7 +59,11 @@ impl Decision {
     pub fn refusal(self) -> Option<String> {
         match self {
             Self::Allow(_) => None,
-            Self::NoOpinion(why) | Self::Deny(why) | Self::Departed(why) | Self::Failed(why) => Some(why),
+            Self::NoOpinion(why)
+            | Self::Deny(why)
+            | Self::Departed(why)
+            | Self::Failed(why)
+            | Self::DeniedOnError(why) => Some(why),
         }
     }
 
@@ -74,7 +80,7 @@ impl Decision {
                 status.details.get_or_insert_default().causes.push(cause);
                 Err(status)
             }
-            Self::Failed(why) => Err(Status::internal(why)),
+            Self::Failed(why) | Self::DeniedOnError(why) => Err(Status::internal(why)),
         }
     }
 
@@ -163,14 +169,16 @@ impl Authorizer {
                 (Step::AlwaysAllow, _) => Decision::Allow(String::new()),
                 (Step::AlwaysDeny, _) => Decision::NoOpinion("Everything is forbidden.".into()),
                 (Step::Webhook(webhook), _) => match Box::pin(webhook.authorize(requester, what)).await {
-                    Ok(invalid @ Decision::Failed(_)) => return invalid,
                     Ok(decision) => decision,
-                    Err(why) if webhook.denies_on_failure() => return Decision::Failed(why),
+                    Err(why) if webhook.denies_on_failure() => Decision::DeniedOnError(why),
                     Err(why) => Decision::Failed(why),
                 },
             };
             match decision {
-                Decision::Allow(_) | Decision::Deny(_) | Decision::Departed(_) => return decision,
+                Decision::Allow(_)
+                | Decision::Deny(_)
+                | Decision::Departed(_)
+                | Decision::DeniedOnError(_) => return decision,
                 Decision::NoOpinion(why) => match &mut outcome {
                     Decision::NoOpinion(all) if all.is_empty() => *all = why,
                     Decision::NoOpinion(all) if !why.is_empty() => *all = format!("{all}\n{why}"),

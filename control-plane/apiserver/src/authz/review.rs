@@ -88,6 +88,10 @@ async fn decide(authorizer: &Authorizer, subject: &Identity, mut body: Value) ->
             errors.push(why);
             json!({"allowed": false})
         }
+        Decision::DeniedOnError(why) => {
+            errors.push(why);
+            json!({"allowed": false, "denied": true})
+        }
     };
     errors.extend([FIELDS, LABELS].iter().filter_map(|of| of.text(&body["spec"]["resourceAttributes"]).1));
     if !errors.is_empty() {

@@ -87,7 +87,7 @@ impl Webhook {
             let reason = reason.unwrap_or_default();
             Ok(match (denied, allowed) {
                 (true, true) => {
-                    (Decision::Failed("the webhook both allowed and denied".into()), *authorized_ttl)
+                    (Decision::DeniedOnError("the webhook both allowed and denied".into()), *authorized_ttl)
                 }
                 (true, false) => (Decision::Deny(reason), *unauthorized_ttl),
                 (false, true) => (Decision::Allow(reason), *authorized_ttl),

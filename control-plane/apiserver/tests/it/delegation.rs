@@ -199,6 +199,12 @@ async fn a_webhook_error_denies_according_to_the_failure_policy() {
     let dir = tempfile::tempdir().unwrap();
     let (cluster, _) = authorized_by_webhook(dir.path(), "Deny").await;
     assert_eq!(lists_services(&cluster, "system:node:breaks").await, 500);
+    let pods = json!({"verb": "get", "resource": "pods"});
+    let review = json!({"spec": {"user": "system:node:both", "resourceAttributes": pods}});
+    let response =
+        cluster.admin().await.post("/apis/authorization.k8s.io/v1/subjectaccessreviews", &review).await;
+    assert_eq!(response.json()["status"]["denied"], true);
+    assert!(response.json()["status"]["evaluationError"].is_string());
 }
 
 #[tokio::test]
