@@ -3,6 +3,7 @@
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use api::kubeconfig::{self, Context};
@@ -14,7 +15,7 @@ use rustls::ClientConfig;
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::sync::Semaphore;
 
-use super::failure;
+use super::{failure, retry_after};
 use crate::{limits, reply::JSON};
 
 /// A webhook URL and its HTTP client.
@@ -90,11 +91,12 @@ impl Endpoint {
 
     /// Posts JSON without retries and returns the status and body. The caller applies the timeout.
     pub(crate) async fn post(&self, body: Bytes) -> Result<(StatusCode, Bytes), String> {
-        self.send(body).await.map_err(|(why, _)| why)
+        self.send(body).await.map(|(code, body, _)| (code, body)).map_err(|(why, _)| why)
     }
 
-    /// Like [`Self::post`], but an error also tells whether an established connection was lost.
-    async fn send(&self, body: Bytes) -> Result<(StatusCode, Bytes), (String, bool)> {
+    /// Like [`Self::post`], but also returns the delay that `Retry-After` requests, and an error tells
+    /// whether an established connection was lost.
+    async fn send(&self, body: Bytes) -> Result<(StatusCode, Bytes, Option<Duration>), (String, bool)> {
         let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
         let mut request =
             Request::post(&self.uri).header(header::CONTENT_TYPE, JSON).header(header::ACCEPT, JSON);
@@ -104,9 +106,9 @@ impl Endpoint {
         let request = request.body(http_client::full(body)).map_err(|why| (why.to_string(), false))?;
         let response =
             self.client.request(request).await.map_err(|why| (failure::explain(&why), !why.is_connect()))?;
-        let code = response.status();
+        let (code, delay) = (response.status(), retry_after(&response));
         let body = http_client::read(response.into_body(), limits::REVIEW_RESPONSE_BYTES_MAX).await;
-        Ok((code, body.map_err(|why| (format!("reading the response: {why}"), true))?))
+        Ok((code, body.map_err(|why| (format!("reading the response: {why}"), true))?, delay))
     }
 
     /// Posts a review and returns its `status`, retrying transient failures. The caller applies the timeout.
@@ -118,24 +120,24 @@ impl Endpoint {
         }
         let mut attempt = 1;
         loop {
-            let (why, may_pass) = match self.send(review.clone()).await {
-                Ok((code, body)) if code.is_success() => {
+            let (why, may_pass, delay) = match self.send(review.clone()).await {
+                Ok((code, body, _)) if code.is_success() => {
                     let response = api::json::from_slice::<ReviewResponse<S>>(&body);
                     return response
                         .map(|response| response.status.unwrap_or_default())
                         .map_err(|why| format!("the response is not a valid review: {why}"));
                 }
-                Ok((code, body)) => {
+                Ok((code, body, delay)) => {
                     let may_pass = code.is_server_error() && code != StatusCode::SERVICE_UNAVAILABLE
                         || code == StatusCode::TOO_MANY_REQUESTS;
-                    (failure::of_status(code.as_u16(), &body), may_pass)
+                    (failure::of_status(code.as_u16(), &body), may_pass || delay.is_some(), delay)
                 }
-                Err(failed) => failed,
+                Err((why, may_pass)) => (why, may_pass, None),
             };
             if !may_pass || attempt == limits::REVIEW_ATTEMPTS_MAX {
                 return Err(why);
             }
-            tokio::time::sleep(limits::REVIEW_RETRY.delay(attempt)).await;
+            tokio::time::sleep(delay.unwrap_or_else(|| limits::REVIEW_RETRY.delay(attempt))).await;
             attempt += 1;
         }
     }
@@ -184,6 +186,28 @@ mod tests {
         assert!(refused("https://a", false).contains("certificate-authority"));
         assert!(refused("https://a", true).contains("insecure"));
         assert!(refused("ftp://a", false).contains("https://"));
+    }
+
+    #[tokio::test]
+    async fn a_review_is_retried_if_the_response_has_retry_after() {
+        let mut context = Context::default();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        context.server = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            for code in [StatusCode::SERVICE_UNAVAILABLE, StatusCode::OK] {
+                let (stream, _) = listener.accept().await.unwrap();
+                let respond = hyper::service::service_fn(move |_: Request<hyper::body::Incoming>| {
+                    let body = http_body_util::Full::new(Bytes::from_static(br#"{"status":true}"#));
+                    let response = http::Response::builder().status(code).header(header::RETRY_AFTER, "0");
+                    std::future::ready(response.header(header::CONNECTION, "close").body(body))
+                });
+                _ = hyper::server::conn::http1::Builder::new()
+                    .serve_connection(hyper_util::rt::TokioIo::new(stream), respond)
+                    .await;
+            }
+        });
+        let endpoint = Endpoint::new(&context, Path::new(".")).unwrap();
+        assert_eq!(endpoint.review::<bool>(Bytes::new()).await, Ok(true));
     }
 
     #[test]
