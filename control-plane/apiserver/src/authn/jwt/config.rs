@@ -164,7 +164,8 @@ pub fn read(text: &str, own: &[String]) -> Result<Validated, ConfigError> {
     }
     let (mut urls, mut places) = (BTreeSet::new(), BTreeSet::new());
     let mut issuers = Vec::new();
-    for (at, one) in read.jwt.into_iter().enumerate() {
+    for (at, mut one) in read.jwt.into_iter().enumerate() {
+        one.issuer.discovery_url.take_if(|url| url.is_empty());
         let path = format!("jwt[{at}]");
         check_issuer(&one.issuer, own, &format!("{path}.issuer"), &mut faults);
         if !urls.insert(one.issuer.url.clone()) {

@@ -189,7 +189,10 @@ impl Mapping {
         extra.extend(id.map(|id| (CREDENTIAL_ID.to_owned(), vec![id])));
         let user = self.username(&claims)?;
         let groups = match &self.groups {
-            Some(from) => texts(&value(from, &claims, "groups", false)?, prefix(from), "group")?,
+            Some(from) => {
+                let is_claim = matches!(from, From::Claim { .. });
+                texts(&value(from, &claims, "groups", false)?, prefix(from), "group", is_claim)?
+            }
             None => Vec::new(),
         };
         let uid = match &self.uid {
@@ -200,7 +203,7 @@ impl Mapping {
             None => String::new(),
         };
         for (key, expression) in &self.extra {
-            let values = texts(&evaluate(expression, "claims", &claims, "extra")?, "", "extra")?;
+            let values = texts(&evaluate(expression, "claims", &claims, "extra")?, "", "extra", false)?;
             if !values.is_empty() {
                 extra.insert(key.clone(), values);
             }
@@ -283,17 +286,23 @@ fn text(value: &Value, what: &str) -> Result<String, String> {
     value.as_str().map(str::to_owned).ok_or_else(|| format!("oidc: {what} claim must be a string"))
 }
 
-/// Accepts a string or a list of strings, because some issuers send a single group as a string.
-fn texts(value: &Value, prefix: &str, what: &str) -> Result<Vec<String>, String> {
+/// Accepts a string or a list of strings, because some issuers send a single group as a string. As upstream,
+/// a claim's empty and null items yield the bare prefix, while an expression's empty items are dropped.
+fn texts(value: &Value, prefix: &str, what: &str, is_claim: bool) -> Result<Vec<String>, String> {
     let all = match value {
         Value::Null => return Ok(Vec::new()),
         Value::String(_) => std::slice::from_ref(value),
         Value::Array(all) => all,
         _ => return Err(format!("oidc: {what} must be a string or a list of strings")),
     };
-    let all: Option<Vec<&str>> = all.iter().map(Value::as_str).collect();
+    let all: Option<Vec<&str>> =
+        all.iter().map(|one| if is_claim && one.is_null() { Some("") } else { one.as_str() }).collect();
     let all = all.ok_or_else(|| format!("oidc: {what} must be a string or a list of strings"))?;
-    Ok(all.into_iter().filter(|one| !one.is_empty()).map(|one| format!("{prefix}{one}")).collect())
+    Ok(all
+        .into_iter()
+        .filter(|one| is_claim || !one.is_empty())
+        .map(|one| format!("{prefix}{one}"))
+        .collect())
 }
 
 fn check_rules(rules: &[Rule], name: &str, of: &Value, what: &str) -> Result<(), String> {

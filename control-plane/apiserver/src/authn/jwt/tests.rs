@@ -218,6 +218,18 @@ async fn a_null_uid_and_an_empty_token_id_count_as_absent() {
 }
 
 #[tokio::test]
+async fn an_empty_discovery_url_is_unset_and_an_empty_group_is_the_prefix() {
+    let provider = Provider::start().await;
+    let issuers = provider.trusted(json!({
+        "issuer": {"url": provider.url, "discoveryURL": "", "audiences": ["kontiki"], "certificateAuthority": provider.ca},
+        "claimMappings": {"username": {"claim": "sub", "prefix": ""}, "groups": {"claim": "groups", "prefix": "sso:"}},
+    }));
+    let token = provider.token(json!({"groups": ["", null, "dev"]}));
+    let requester = issuers.authenticate(&token).await.unwrap().unwrap().caller;
+    assert_eq!(requester.groups, ["sso:", "sso:", "sso:dev", "system:authenticated"]);
+}
+
+#[tokio::test]
 async fn a_distributed_groups_claim_is_fetched_and_verified() {
     let provider = Provider::start().await;
     let issuers = provider.trusted(json!({}));
