@@ -139,6 +139,8 @@ pub struct Origin {
     /// The request's audit ID, which is used for its first audit entry. If a gRPC call performs several
     /// actions, the entries for the later actions get new IDs.
     id: Mutex<Option<HeaderValue>>,
+    /// When the request arrived. Like the ID, it is used only for the first audit entry.
+    arrival: Mutex<Option<jiff::Timestamp>>,
     /// The annotations from authentication.
     pub(crate) annotations: Annotations,
 }
@@ -149,7 +151,8 @@ impl Origin {
         let named = ["x-forwarded-for", "x-real-ip"].map(|name| headers.get(name).cloned());
         let id = Mutex::new(headers.get(AUDIT_ID).cloned());
         let user_agent = headers.get(header::USER_AGENT).cloned();
-        Self { uri: uri.clone(), user_agent, named, remote, id, annotations: Annotations::default() }
+        let arrival = Mutex::new(Some(jiff::Timestamp::now()));
+        Self { uri: uri.clone(), user_agent, named, remote, id, arrival, annotations: Annotations::default() }
     }
 
     fn take_id(&self) -> String {
@@ -257,9 +260,10 @@ impl Auditor {
         origin: &'a Origin,
     ) -> Entry<'a> {
         let is_on = self.log.is_some() || self.webhook.is_some();
-        let received = jiff::Timestamp::now();
+        let now = jiff::Timestamp::now();
+        let received = origin.arrival.lock().take().unwrap_or(now);
         let mut decision = if is_on { self.policy.decide(sender, what) } else { Decision::default() };
-        if decision.level > Level::None && !self.may_be_recorded(sender, received) {
+        if decision.level > Level::None && !self.may_be_recorded(sender, now) {
             decision = Decision::default();
         }
         let objects = Objects::new(decision.level);
@@ -272,6 +276,7 @@ impl Auditor {
             decision,
             objects,
             received,
+            waited: Duration::try_from(now.duration_since(received)).unwrap_or_default(),
             started: Instant::now(),
             id: OnceLock::new(),
             authorization: OnceLock::new(),
@@ -280,7 +285,10 @@ impl Auditor {
             is_over: false,
         };
         if entry.decision.records(Stage::RequestReceived) && !entry.has_failed_authentication() {
-            self.emit(entry.event());
+            let mut event = entry.event();
+            // This stage precedes impersonation.
+            (event.stage_timestamp, event.impersonated_user) = (timestamp(received), None);
+            self.emit(event);
         }
         entry
     }
@@ -337,6 +345,8 @@ pub struct Entry<'a> {
     decision: Decision,
     objects: Objects,
     received: jiff::Timestamp,
+    /// The time between `received` and `started`, which includes authentication.
+    waited: Duration,
     started: Instant,
     /// The audit ID, assigned when the first event is built.
     id: OnceLock<String>,
@@ -421,7 +431,7 @@ impl Entry<'_> {
         self.is_over = true;
         let is_refusal = matches!(code, 401 | 403);
         if self.decision.level == Level::None && self.decision.records_refusal && is_refusal {
-            if !self.auditor.may_be_recorded(self.sender, self.received) {
+            if !self.auditor.may_be_recorded(self.sender, jiff::Timestamp::now()) {
                 return;
             }
             self.decision.level = Level::Metadata;
@@ -437,7 +447,7 @@ impl Entry<'_> {
             &[Stage::ResponseComplete]
         };
         for &stage in stages.iter().filter(|stage| self.decision.records(**stage)) {
-            let (mut event, took) = (self.event(), self.started.elapsed());
+            let (mut event, took) = (self.event(), self.waited + self.started.elapsed());
             event.stage = stage;
             if stage == Stage::ResponseComplete && took > limits::AUDIT_SLOW_REQUEST {
                 event.annotations.insert(TOTAL_LATENCY.to_owned(), go_duration::format(took));
@@ -447,9 +457,8 @@ impl Entry<'_> {
     }
 
     fn event(&self) -> Event {
-        let at = |time: jiff::Timestamp| time.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string();
         let id = self.id.get_or_init(|| self.origin.take_id()).clone();
-        let mut event = Event::new(self.decision.level, id, at(self.received));
+        let mut event = Event::new(self.decision.level, id, timestamp(self.received));
         event.uri = self.origin.uri();
         event.user_agent = self.origin.user_agent();
         event.source_ips = self.origin.source_ips();
@@ -458,7 +467,7 @@ impl Entry<'_> {
         event.impersonated_user = self.acting.map(User::new);
         event.object_ref = ObjectRef::new(self.what);
         event.response_status.clone_from(&self.outcome);
-        event.stage_timestamp = at(jiff::Timestamp::now());
+        event.stage_timestamp = timestamp(jiff::Timestamp::now());
         event
             .annotations
             .extend(self.origin.annotations.all().into_iter().map(|(key, value)| (key.to_owned(), value)));
@@ -494,10 +503,14 @@ impl Drop for LongRunningGuard {
     fn drop(&mut self) {
         if let Some(mut event) = self.event.take() {
             event.stage = Stage::ResponseComplete;
-            event.stage_timestamp = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string();
+            event.stage_timestamp = timestamp(jiff::Timestamp::now());
             self.auditor.emit(event);
         }
     }
+}
+
+fn timestamp(time: jiff::Timestamp) -> String {
+    time.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
 }
 
 #[cfg(test)]

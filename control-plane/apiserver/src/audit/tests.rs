@@ -146,6 +146,18 @@ fn the_last_address_is_the_real_one() {
     assert_eq!(origin.source_ips(), ["1.1.1.1", "2.2.2.2", "3.3.3.3", "4.4.4.4"]);
 }
 
+#[test]
+fn the_first_entry_counts_from_the_arrival_of_the_request() {
+    let (auditor, ann) = (Arc::new(Auditor::default()), Identity::new("ann", &[]));
+    let what = request::parse(&Method::POST, PODS, &Query::default()).unwrap();
+    let origin = Origin::new(&http::Uri::from_static(PODS), &HeaderMap::new(), None);
+    *origin.arrival.lock() = Some(jiff::Timestamp::UNIX_EPOCH);
+    let first = auditor.begin(&ann, None, &what, &origin);
+    assert_eq!(first.received, jiff::Timestamp::UNIX_EPOCH);
+    assert!(first.waited > limits::AUDIT_SLOW_REQUEST);
+    assert_eq!(auditor.begin(&ann, None, &what, &origin).waited, Duration::ZERO);
+}
+
 #[tokio::test]
 async fn a_denied_exec_has_both_response_stages() {
     let path = format!("{PODS}/p/exec");
