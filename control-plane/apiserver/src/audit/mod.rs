@@ -183,7 +183,8 @@ impl Origin {
         let mut all: Vec<_> = forwarded.take(limits::SOURCE_IPS_MAX).collect();
         let real = real.take(1).find(|real| !all.contains(real));
         all.extend(real);
-        let remote = self.remote.map(|remote| remote.ip()).filter(|remote| all.last() != Some(remote));
+        let remote =
+            self.remote.map(|remote| remote.ip().to_canonical()).filter(|remote| all.last() != Some(remote));
         all.extend(remote);
         all.iter().map(ToString::to_string).collect()
     }

@@ -144,6 +144,11 @@ fn the_last_address_is_the_real_one() {
     headers.insert("x-real-ip", "3.3.3.3".parse().unwrap());
     let origin = Origin::new(&http::Uri::from_static("/"), &headers, Some(([4, 4, 4, 4], 1).into()));
     assert_eq!(origin.source_ips(), ["1.1.1.1", "2.2.2.2", "3.3.3.3", "4.4.4.4"]);
+    let mapped = Some("[::ffff:4.4.4.4]:1".parse().unwrap());
+    assert_eq!(
+        Origin::new(&http::Uri::from_static("/"), &HeaderMap::new(), mapped).source_ips(),
+        ["4.4.4.4"]
+    );
 }
 
 #[test]

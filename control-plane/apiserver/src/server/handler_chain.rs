@@ -254,7 +254,7 @@ impl HandlerChain {
         {
             request.extensions_mut().insert(credential);
         }
-        let remote = from.remote.map(|remote| remote.ip());
+        let remote = from.remote.map(|remote| remote.ip().to_canonical());
         let (registry, lifecycle) = (self.registry.clone(), self.lifecycle.clone());
         let warnings = Arc::new(origin.annotations.warnings().into());
         let context = &Context { registry, lifecycle, requester, what, query, headers, remote, warnings };
