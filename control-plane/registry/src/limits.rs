@@ -26,6 +26,9 @@ pub const JOB_MANAGER_BYTES_MAX: usize = 63;
 /// Maximum changes retained per resource for resumed watches. 5,000 nodes heartbeating every 10 s produce 500
 /// changes per second, so this covers several seconds for the busiest resource.
 pub const HISTORY_CHANGES_MAX: usize = 8_192;
+/// The newest changes of a resource that never expire, as upstream, so that a client without bookmarks can
+/// resume a watch of a quiet resource.
+pub const HISTORY_CHANGES_MIN: usize = 100;
 /// Maximum object bytes retained by one resource's watch history.
 pub const HISTORY_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// A change leaves the watch history after one to two of these periods. Otherwise a server would grow for

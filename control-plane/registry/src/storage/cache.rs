@@ -242,7 +242,7 @@ impl Cache {
     pub(super) fn expire(&self) {
         let mut state = self.state.lock();
         state.forget_old_pins(Instant::now());
-        let expired = state.history.expire();
+        let expired = state.history.expire(limits::HISTORY_CHANGES_MIN);
         // Freeing thousands of objects must not delay readers.
         drop(state);
         drop(expired);

@@ -71,9 +71,10 @@ impl History {
         }
     }
 
-    /// Removes and returns the changes that were already present at the previous call.
-    pub(super) fn expire(&mut self) -> Vec<Arc<Change>> {
+    /// Removes and returns the changes that were already present at the previous call, except the newest `kept`.
+    pub(super) fn expire(&mut self, kept: usize) -> Vec<Arc<Change>> {
         let count = self.changes.partition_point(|change| change.revision <= self.expiring);
+        let count = count.min(self.changes.len().saturating_sub(kept));
         self.expiring = self.changes.back().map_or(0, |newest| newest.revision);
         (0..count).filter_map(|_| self.pop()).collect()
     }
@@ -217,10 +218,11 @@ mod tests {
             let selectable = &pods.location.as_ref().unwrap().selectable;
             let object = codec::with_facts(json.into(), revision, selectable).unwrap();
             history.push(Arc::new(Change { revision, object, before: None, deleted: false }));
-            assert_eq!(history.expire().len(), expired);
+            assert_eq!(history.expire(0).len(), expired);
         }
+        assert!(history.expire(1).is_empty(), "the newest changes are kept at any age");
         assert_eq!([10, 11].map(|at| history.since(at, &all).map(Iterator::count)), [Err(11), Ok(1)]);
-        assert_eq!((history.expire().len(), history.bytes), (1, 0));
+        assert_eq!((history.expire(0).len(), history.bytes), (1, 0));
         assert_eq!([11, 12].map(|at| history.since(at, &all).map(Iterator::count)), [Err(12), Ok(0)]);
     }
 
