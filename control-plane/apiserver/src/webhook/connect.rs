@@ -32,7 +32,7 @@ impl Connector {
     /// Resolves and dials the target. Error messages match upstream.
     async fn open(self, service: Option<Service>, uri: Uri) -> io::Result<Box<dyn Stream>> {
         let to = match &service {
-            Some(service) => self.endpoints.resolve(service).await.map_err(io::Error::other)?,
+            Some(service) => self.endpoints.resolve_serving(service).await.map_err(io::Error::other)?,
             None => Target {
                 host: uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned(),
                 port: uri.port_u16().unwrap_or(443),
