@@ -20,6 +20,8 @@ use crate::{
 /// The label that identifies the manager of an IPAddress, and its value for cluster IPs.
 pub(super) const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 pub(super) const ALLOCATOR: &str = "ipallocator.k8s.io";
+/// The label that holds the IP family of an IPAddress.
+pub(super) const IP_FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
 
 impl Core {
     /// Picks the cluster IPs and node ports that a Service leaves unspecified, and returns the transaction
@@ -123,8 +125,7 @@ pub(super) fn record(claim: &Claim, holder: &Value) -> Value {
     match claim {
         Claim::Address(ip) => {
             let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
-            metadata["labels"] = json!({"ipaddress.kubernetes.io/ip-family": family,
-                MANAGED_BY: ALLOCATOR});
+            metadata["labels"] = json!({IP_FAMILY: family, MANAGED_BY: ALLOCATOR});
             json!({"apiVersion": "networking.k8s.io/v1", "kind": "IPAddress", "metadata": metadata,
                 "spec": {"parentRef": parent}})
         }

@@ -9,12 +9,15 @@ use store_client::{Compare, Op, Revision, Txn};
 
 use super::{
     Core,
-    claims::{ALLOCATOR, MANAGED_BY, record},
+    claims::{ALLOCATOR, IP_FAMILY, MANAGED_BY, record},
 };
 use crate::{
-    Options, clock,
+    Options, Snapshot, clock,
     storage::codec,
-    strategy::claims::{Allocations, Claim},
+    strategy::{
+        claims::{Allocations, Claim, Claims},
+        rules::text,
+    },
 };
 
 impl Core {
@@ -37,7 +40,9 @@ impl Core {
                 if !is_in_range(&self.options, &allocations, &claim) {
                     events.push(event(&tree, &claim, "OutOfRange", "is out of range; recreate the Service"));
                 }
-                if !wanted.insert(claim.clone()) {
+                let owner = rightful_owner(claims, &allocations, &services, &claim)?;
+                let is_foreign = owner.is_some_and(|owner| meta::uid(&owner) != meta::uid(&tree));
+                if is_foreign || !wanted.insert(claim.clone()) {
                     let why = "belongs to several Services; recreate the Service";
                     events.push(event(&tree, &claim, "AlreadyAllocated", why));
                 } else if let Some(revision) = faulty_revision(&allocations, &claim, &tree)? {
@@ -91,6 +96,22 @@ fn is_in_range(options: &Options, allocations: &Allocations, claim: &Claim) -> b
     }
 }
 
+/// Returns the Service that the claim's IPAddress names, if that Service uses the address.
+fn rightful_owner(
+    claims: &dyn Claims,
+    allocations: &Allocations,
+    services: &Snapshot,
+    claim: &Claim,
+) -> Result<Option<Value>, Status> {
+    let Some(stored) = allocations.addresses.get("", &claim.name()) else { return Ok(None) };
+    let address = stored.tree()?;
+    let (namespace, name) =
+        (text(&address, "/spec/parentRef/namespace"), text(&address, "/spec/parentRef/name"));
+    let Some(owner) = services.get(namespace, name) else { return Ok(None) };
+    let owner = owner.tree()?;
+    Ok(claims.of(&owner).contains(claim).then_some(owner))
+}
+
 /// Returns the revision of an allocation that does not identify its Service, or 0 if it is missing.
 fn faulty_revision(allocations: &Allocations, claim: &Claim, service: &Value) -> Result<Option<i64>, Status> {
     let Some(stored) = allocations.addresses.get("", &claim.name()) else {
@@ -98,7 +119,10 @@ fn faulty_revision(allocations: &Allocations, claim: &Claim, service: &Value) ->
     };
     let address = stored.tree()?;
     let parent = &address["spec"]["parentRef"];
+    let family = if matches!(claim, Claim::Address(ip) if ip.is_ipv4()) { "IPv4" } else { "IPv6" };
     let is_correct = meta::label(&address, MANAGED_BY) == Some(ALLOCATOR)
+        && meta::label(&address, IP_FAMILY) == Some(family)
+        && text(parent, "/group").is_empty()
         && parent["resource"] == "services"
         && parent["namespace"] == meta::namespace(service)
         && parent["name"] == meta::name(service);

@@ -477,3 +477,36 @@ async fn the_default_service_cidr_gains_only_a_second_family() {
         assert_eq!(world.get("servicecidrs", "kubernetes").await.unwrap()["spec"]["cidrs"], expected);
     }
 }
+
+#[tokio::test]
+async fn repair_leaves_a_duplicate_address_with_the_service_that_it_names() {
+    let world = world().await;
+    let spec = json!({"clusterIP": "10.96.0.77", "ports": ports()});
+    create_service(&world, "a", spec.clone()).await.unwrap();
+    world.delete("ipaddresses", "10.96.0.77", Value::Null).await.unwrap();
+    create_service(&world, "b", spec).await.unwrap();
+    world.list("ipaddresses", Default::default()).await.unwrap();
+    world.registry.repair_claims().await.unwrap();
+    assert_eq!(world.get("ipaddresses", "10.96.0.77").await.unwrap()["spec"]["parentRef"]["name"], "b");
+    let events = world.list("events", Default::default()).await.unwrap();
+    assert_eq!(names(&events), ["a.clusteripalreadyallocated"]);
+}
+
+#[tokio::test]
+async fn repair_corrects_the_family_and_the_parent_group_of_an_address() {
+    const FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
+    let (world, ip) = (world().await, "10.96.0.77");
+    create_service(&world, "a", json!({"clusterIP": ip, "ports": ports()})).await.unwrap();
+    for (family, group) in [("IPv6", ""), ("IPv4", "example.com")] {
+        world.delete("ipaddresses", ip, Value::Null).await.unwrap();
+        let labels = json!({FAMILY: family, "ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"});
+        let parent = json!({"group": group, "resource": "services", "namespace": "d", "name": "a"});
+        let address = json!({"metadata": {"name": ip, "labels": labels}, "spec": {"parentRef": parent}});
+        world.create("ipaddresses", address).await.unwrap();
+        world.list("ipaddresses", Default::default()).await.unwrap();
+        world.registry.repair_claims().await.unwrap();
+        let repaired = world.get("ipaddresses", ip).await.unwrap();
+        assert_eq!(repaired["metadata"]["labels"][FAMILY], "IPv4");
+        assert_ne!(repaired["spec"]["parentRef"]["group"], "example.com");
+    }
+}
