@@ -510,3 +510,16 @@ async fn repair_corrects_the_family_and_the_parent_group_of_an_address() {
         assert_ne!(repaired["spec"]["parentRef"]["group"], "example.com");
     }
 }
+
+#[tokio::test]
+async fn an_external_name_keeps_a_node_port_without_allocating_it() {
+    let (world, target) = (world().await, at("services", "b"));
+    let ports = json!([{"port": 80, "nodePort": 32_000}]);
+    create_service(&world, "a", json!({"type": "NodePort", "ports": ports})).await.unwrap();
+    let spec = json!({"type": "ExternalName", "externalName": "example.com", "ports": ports});
+    create_service(&world, "b", spec).await.unwrap();
+    let updated = world.merge(&target, json!({"spec": {"externalName": "example.org"}})).await.unwrap();
+    assert_eq!(updated["spec"]["ports"][0]["nodePort"], 32_000);
+    let refused = world.merge(&target, json!({"spec": {"type": "NodePort"}})).await.unwrap_err();
+    assert!(refused.message.contains("provided port is already allocated"), "{refused}");
+}

@@ -29,7 +29,9 @@ impl Claims for ServiceClaims {
     fn of(&self, object: &Value) -> BTreeSet<Claim> {
         let addresses = items(object.pointer("/spec/clusterIPs")).filter_map(Value::as_str);
         let addresses = addresses.filter_map(|ip| ip.parse().ok()).map(Claim::Address);
-        let ports = items(object.pointer("/spec/ports")).filter_map(|p| p.get("nodePort")?.as_u64());
+        // An ExternalName Service may have node ports, but they have no effect.
+        let ports = object.pointer("/spec/ports").filter(|_| is_external(object));
+        let ports = items(ports).filter_map(|p| p.get("nodePort")?.as_u64());
         let ports = ports.chain(object.pointer("/spec/healthCheckNodePort").and_then(Value::as_u64));
         let ports = ports.filter_map(|n| u16::try_from(n).ok()).filter(|n| *n != 0).map(Claim::Port);
         addresses.chain(ports).collect()

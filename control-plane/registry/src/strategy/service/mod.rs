@@ -208,7 +208,7 @@ fn drop_type_specific_fields(old: &Value, new: &mut Value) {
     let numbers = |service: &Value| -> BTreeSet<i64> {
         items(service.pointer("/spec/ports")).filter_map(node_port).collect()
     };
-    if !is_external(new) && numbers(new).is_subset(&numbers(old)) {
+    if is_external(old) && !is_external(new) && numbers(new).is_subset(&numbers(old)) {
         items_mut(new, "/spec/ports").for_each(|exposed| _ = take(exposed, &["nodePort"]));
     }
     if kind != "LoadBalancer" {
