@@ -523,3 +523,26 @@ async fn an_external_name_keeps_a_node_port_without_allocating_it() {
     let refused = world.merge(&target, json!({"spec": {"type": "NodePort"}})).await.unwrap_err();
     assert!(refused.message.contains("provided port is already allocated"), "{refused}");
 }
+
+#[tokio::test]
+async fn an_update_that_omits_the_families_or_the_policy_adds_a_preferred_family() {
+    let options = |cidrs: &[&str]| Options {
+        service_cidrs: cidrs.iter().map(|cidr| cidr.parse().unwrap()).collect(),
+        ..Options::default()
+    };
+    for omitted in ["ipFamilies", "ipFamilyPolicy"] {
+        let before = with_options(options(&["10.9.0.0/24"])).await;
+        before.populate().await;
+        let spec = json!({"ipFamilyPolicy": "PreferDualStack", "ports": ports()});
+        create_service(&before, "a", spec).await.unwrap();
+        let dual_stack = options(&["10.9.0.0/24", "fd00::/112"]);
+        let world = World::start(before.kv.clone(), dual_stack, Default::default()).await;
+        world.registry.ready().await.unwrap();
+        let unrelated = json!({"spec": {"selector": {"a": "b"}}});
+        let mut object = world.merge(&at("services", "a"), unrelated).await.unwrap();
+        assert_eq!(object["spec"]["ipFamilies"], json!(["IPv4"]));
+        object["spec"].as_object_mut().unwrap().remove(omitted);
+        let updated = world.update("services", object).await.unwrap();
+        assert_eq!(updated["spec"]["clusterIPs"].as_array().unwrap().len(), 2, "{omitted}");
+    }
+}

@@ -88,7 +88,16 @@ impl Strategy for Service {
         }
         if text(old, "/spec/type") != "ExternalName" {
             let omits_families = new.pointer("/spec/ipFamilies").is_none();
+            let omits_policy = new.pointer("/spec/ipFamilyPolicy").is_none();
             dual_stack::prepare_update(old, new);
+            // A `PreferDualStack` Service gains a family that was added to the cluster, unless the update
+            // repeats its families and policy.
+            if (omits_families || omits_policy)
+                && dual_stack::policy(new) == dual_stack::PREFER_DUAL_STACK
+                && dual_stack::is_unchanged(old, new)
+            {
+                _ = allocate::families(context.options, new);
+            }
             // No address determines the families of a headless Service, so they return to their defaults. If the
             // cluster lacks a family, the allocation reports it.
             if omits_families && text(new, "/spec/clusterIP") == NONE {
