@@ -92,17 +92,21 @@ pub async fn service(
     let named = parse(&context.what.name)?;
     let service = get(context, "services", named.name).await?;
     let ports = service.pointer("/spec/ports").and_then(Value::as_array).cloned().unwrap_or_default();
-    let wanted = ports.iter().find(|p| {
-        named.port.is_empty()
-            || p.get("name").and_then(Value::as_str) == Some(named.port)
-            || p.get("port").and_then(Value::as_u64).is_some_and(|n| n.to_string() == named.port)
-    });
+    let wanted = ports.iter().find(|port| is_requested(port, named.port));
     let wanted = wanted.ok_or_else(|| {
         Status::unavailable(format!("no service port {:?} found for service {:?}", named.port, named.name))
     })?;
     let port_name = wanted.get("name").and_then(Value::as_str).unwrap_or_default();
     let to = endpoint(context, named.name, port_name).await?;
     to_backend(nodes, context, path, request, &named, to).await
+}
+
+/// Whether a Service port matches the port in a proxy URL. An integer is always a number, never a name.
+fn is_requested(port: &Value, requested: &str) -> bool {
+    match requested.parse::<i64>() {
+        Ok(number) => port["port"] == number,
+        Err(_) => requested.is_empty() || port["name"] == requested,
+    }
 }
 
 /// Returns a random ready endpoint that is a pod of the Service's namespace. Any other address would let the
@@ -264,6 +268,16 @@ mod tests {
         assert_eq!(read("web:80").as_deref(), Some("|web|80"));
         assert_eq!(read("https:web:tls").as_deref(), Some("https|web|tls"));
         assert_eq!(read("ftp:web:1"), None);
+    }
+
+    #[test]
+    fn an_integer_selects_a_service_port_only_by_number() {
+        let port = serde_json::json!({"name": "8080", "port": 80});
+        assert_eq!(
+            ["", "80", "8080", "web"].map(|text| is_requested(&port, text)),
+            [true, true, false, false]
+        );
+        assert!(is_requested(&serde_json::json!({"name": "web", "port": 80}), "web"));
     }
 
     #[test]
