@@ -184,7 +184,7 @@ pub(super) static ROWS: &[Row] = &[
     namespaced("", "v1", "Event", "events")
         .strategy(&event::Event { is_strict: false })
         .short(&["ev"])
-        .rules(&[CreateOnUpdate, NoPropagation]),
+        .rules(&[CreateOnUpdate, NoPropagation, AnyFinalizer]),
     namespaced("", "v1", "LimitRange", "limitranges")
         .strategy(&limit_range::LimitRange)
         .short(&["limits"])

@@ -309,3 +309,10 @@ async fn a_dry_run_returns_a_removed_pod_as_terminating() {
     assert!(api::meta::is_terminating(&serde_json::from_slice::<Value>(&json).unwrap()));
     assert_eq!(world.get("pods", "p").await.unwrap()["metadata"], created["metadata"]);
 }
+
+#[tokio::test]
+async fn a_core_event_may_have_a_finalizer_without_a_domain() {
+    let object =
+        json!({"metadata": {"name": "a", "finalizers": ["mine"]}, "involvedObject": {"namespace": "d"}});
+    world().await.create("events", object).await.unwrap();
+}
