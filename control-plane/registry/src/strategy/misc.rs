@@ -8,7 +8,7 @@ use super::{
     rules::{self, immutable, non_negative, one_of},
     workload::{at_most_100_percent, int_or_percent},
 };
-use crate::tree::{items_mut, set, set_default};
+use crate::tree::{items_mut, set, set_default, take};
 
 pub(crate) struct ControllerRevision;
 
@@ -24,7 +24,22 @@ impl Strategy for ControllerRevision {
 
 pub(crate) struct Lease;
 
+/// The fields for coordinated leader election, which Kubernetes disables by default.
+const COORDINATION_FIELDS: [&str; 2] = ["preferredHolder", "strategy"];
+
 impl Strategy for Lease {
+    fn prepare_create(&self, context: Context<'_>, object: &mut Value) {
+        self.prepare_update(context, &Value::Null, object);
+    }
+
+    fn prepare_update(&self, _: Context<'_>, old: &Value, new: &mut Value) {
+        for field in COORDINATION_FIELDS {
+            if old["spec"][field].is_null() {
+                take(new, &["spec", field]);
+            }
+        }
+    }
+
     fn validate(&self, object: &Value, causes: &mut Vec<Cause>) {
         if let Some(seconds) = object.pointer("/spec/leaseDurationSeconds")
             && seconds.as_i64().is_none_or(|s| s <= 0)

@@ -384,3 +384,13 @@ async fn a_patch_removes_generate_name_and_loses_duplicate_owners_after_admissio
     assert!(written.warnings[0].contains("after mutating admission"), "{:?}", written.warnings);
     assert!(world.get("configmaps", "a").await.unwrap()["metadata"]["generateName"].is_null());
 }
+
+#[tokio::test]
+async fn a_lease_drops_the_fields_for_coordinated_leader_election() {
+    let world = world().await;
+    let spec = json!({"holderIdentity": "a", "strategy": "Unknown", "preferredHolder": "b"});
+    let mut lease = world.create("leases", json!({"metadata": {"name": "a"}, "spec": spec})).await.unwrap();
+    assert_eq!(lease["spec"], json!({"holderIdentity": "a"}));
+    lease["spec"] = spec;
+    assert_eq!(world.update("leases", lease).await.unwrap()["spec"], json!({"holderIdentity": "a"}));
+}
