@@ -12,6 +12,7 @@ use crate::{
     contract::{Encoded, Written},
     limits,
     storage::Outcome,
+    strategy::NameRule,
     tree::{Unparsed, set, take},
 };
 
@@ -104,7 +105,7 @@ pub(super) async fn create_object(
         if let Some(prefix) = prefix.as_ref().filter(|_| meta::name(mutated.object()).is_empty()) {
             // Admission may have changed the prefix.
             let changed = mutated.object().at("/metadata/generateName").and_then(Value::as_str);
-            let name = generate_name(changed.unwrap_or(prefix));
+            let name = generate_name(row.strategy.name_rule(), changed.unwrap_or(prefix));
             set(mutated.object_mut(), &["metadata", "name"], name);
         }
         metadata::begin(row, &now, mutated.object_mut());
@@ -159,7 +160,11 @@ fn already_exists(row: &Resource, name: &str, found: Option<&Encoded>, has_prefi
 }
 
 /// Appends a random suffix, truncating the prefix so that the name fits in 63 characters, as upstream.
-fn generate_name(prefix: &str) -> String {
+/// An IP address gets no suffix, which would make it invalid.
+fn generate_name(rule: NameRule, prefix: &str) -> String {
     const PREFIX_MAX: usize = 58;
+    if rule == NameRule::Address {
+        return prefix.to_owned();
+    }
     format!("{}{}", &prefix[..prefix.ceil_char_boundary(PREFIX_MAX)], clock::name_suffix())
 }

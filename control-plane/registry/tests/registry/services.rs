@@ -546,3 +546,11 @@ async fn an_update_that_omits_the_families_or_the_policy_adds_a_preferred_family
         assert_eq!(updated["spec"]["clusterIPs"].as_array().unwrap().len(), 2, "{omitted}");
     }
 }
+
+#[tokio::test]
+async fn the_generated_name_of_an_ip_address_has_no_suffix() {
+    let spec = json!({"parentRef": {"group": "example.com", "resource": "gateways", "name": "g"}});
+    let address = json!({"metadata": {"generateName": "10.0.0.5"}, "spec": spec});
+    let created = world().await.create("ipaddresses", address).await.unwrap();
+    assert_eq!(created["metadata"]["name"], "10.0.0.5");
+}
