@@ -32,6 +32,8 @@ pub(super) async fn check(request: &Request<'_>, new: &Value) -> Result<(), Stat
         _ => return Ok(()),
     };
     if let Some(path) = admin {
+        // The label grants a privilege, so a change must apply at once.
+        request.catch_up().await?;
         let namespace = request.find("", "namespaces", "", request.namespace()).await?;
         let namespace = namespace.map(|namespace| namespace.tree()).transpose()?;
         if !namespace.is_some_and(|namespace| namespace["metadata"]["labels"][ADMIN_ACCESS] == "true") {

@@ -153,8 +153,6 @@ async fn admin_access_needs_a_label_on_the_namespace() {
     refused(create(&world, "resourceclaimtemplates", "c", json!({"spec": spec})).await, part);
     let label = json!({"metadata": {"labels": {"resource.kubernetes.io/admin-access": "true"}}});
     world.merge(&at("namespaces", "d"), label).await.unwrap();
-    // Admission plugins read the watch cache. A consistent list waits for that cache to catch up.
-    world.list("namespaces", ListOptions::default()).await.unwrap();
     create(&world, "resourceclaims", "c", spec).await.unwrap();
 }
 
