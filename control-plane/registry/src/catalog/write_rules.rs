@@ -20,7 +20,7 @@ pub(crate) enum WriteRule {
     LateGeneration,
     /// A deletion ignores the propagation policy, because the garbage collector does not watch the resource.
     NoPropagation,
-    /// An object whose name starts with `system-` cannot be deleted individually.
+    /// The two system PriorityClasses cannot be deleted individually.
     KeepsSystemObjects,
     /// Removing an object also deletes the Endpoints of the same name.
     DeletesEndpoints,

@@ -166,7 +166,9 @@ pub(crate) async fn delete(call: Call<'_>, delete_options: Value) -> Result<Dele
     if delete_options[unsafe_delete::OPTION] == true {
         return Box::pin(unsafe_delete::delete(call, &row, &delete_options)).await;
     }
-    if row.has(WriteRule::KeepsSystemObjects) && target.name.starts_with("system-") {
+    if row.has(WriteRule::KeepsSystemObjects)
+        && matches!(target.name.as_str(), "system-cluster-critical" | "system-node-critical")
+    {
         let why = "this is a system priority class and cannot be deleted";
         return Err(Status::forbidden(&row.group_resource(), &target.name, why));
     }

@@ -285,8 +285,12 @@ async fn system_priority_classes_cannot_be_deleted() {
     let classes = api::GroupVersionResource::new("scheduling.k8s.io", "v1", "priorityclasses");
     let target = Target::new(classes, "", "system-node-critical");
     world.create_at(&target, json!({"value": 2_000_001_000})).await.unwrap();
-    let refused = world.registry.delete(&world.caller, &target, Value::Null, &WriteOptions::default()).await;
-    assert_eq!(refused.err().map(|status| status.code), Some(403));
+    for (name, code) in [("system-node-critical", 403), ("system-foo", 404)] {
+        let target = Target { name: name.to_owned(), ..target.clone() };
+        let refused =
+            world.registry.delete(&world.caller, &target, Value::Null, &WriteOptions::default()).await;
+        assert_eq!(refused.err().map(|status| status.code), Some(code));
+    }
 }
 
 #[tokio::test]
