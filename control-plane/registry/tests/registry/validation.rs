@@ -88,14 +88,18 @@ async fn run(script: &str) {
 }
 
 #[tokio::test]
-async fn a_status_patch_that_removes_the_labels_of_a_job_restores_the_defaults() {
+async fn a_status_write_that_removes_the_labels_of_a_job_restores_the_defaults() {
     let world = world().await;
     let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "a"}]});
     let job = json!({"metadata": {"name": "j"}, "spec": {"template": {"spec": pod}}});
     world.create("jobs", job).await.unwrap();
     let patch = json!({"metadata": {"labels": null}});
-    let patched = world.merge(&at("jobs", "j").subresource("status"), patch).await.unwrap();
+    let status = at("jobs", "j").subresource("status");
+    let mut patched = world.merge(&status, patch).await.unwrap();
     assert_eq!(patched["metadata"]["labels"]["job-name"], "j");
+    patched["metadata"].as_object_mut().unwrap().remove("labels");
+    let replaced = world.update_at(&status, patched).await.unwrap();
+    assert_eq!(replaced["metadata"]["labels"]["job-name"], "j");
 }
 
 #[tokio::test]
