@@ -321,7 +321,9 @@ pub fn selector_for(name: &str, field_selector: String) -> Result<String, Status
         return Ok(field_selector);
     }
     let selector = match field_selector.is_empty() {
-        true => format!("metadata.name={}", name.replace(',', r"\,").replace('=', r"\=")),
+        true => {
+            format!("metadata.name={}", name.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\="))
+        }
         false => field_selector,
     };
     if selected_name(&selector) != name {
@@ -535,6 +537,7 @@ mod tests {
             ("", "a=b", Some("a=b")),
             ("x", "", Some("metadata.name=x")),
             ("x,a=b", "", Some(r"metadata.name=x\,a\=b")),
+            (r"CORP\ann", "", Some(r"metadata.name=CORP\\ann")),
             ("x", "metadata.name=x,a=b", Some("metadata.name=x,a=b")),
             ("x", "metadata.name=y", None),
             ("x", "a=b", None),
