@@ -1,8 +1,8 @@
 //! Prevents a write from pruning fields with an outdated schema (invariant C3).
 //!
 //! Each server compiles CustomResourceDefinitions in the background, so another server may already accept a
-//! new field. The cache prunes only objects that are older than its schema, and needs no
-//! such check.
+//! new field. Reads have no such check: the cache prunes only objects that are older than its schema, but a
+//! conversion prunes any object.
 
 use std::sync::Arc;
 
