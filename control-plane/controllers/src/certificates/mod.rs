@@ -172,6 +172,10 @@ impl Controller {
         request: &SigningRequest,
         permissions: &[(&'static str, &'static str)],
     ) -> Result<After, Error> {
+        if let Some(why) = nodes::departure(&self.client, object).await? {
+            let denied = with_condition(object, "Denied", "AutoDenied", why);
+            return self.client.replace(&denied, "approval").await.map(|_| After::Change);
+        }
         for (right, reason) in permissions {
             let review =
                 SubjectAccessReview { spec: may_create(object, right), ..SubjectAccessReview::default() };

@@ -4,8 +4,6 @@
 //!
 //! In contrast, upstream's approver lets a bootstrap token holder request any node name.
 
-use std::sync::Arc;
-
 use api::{
     certificates::SigningRequest,
     identity::{self, RESERVED},
@@ -26,6 +24,18 @@ use crate::{
     writes::if_found,
 };
 
+/// Returns the reason to deny a request from a node that has left the cluster. Left pending, the request would be
+/// approved when the name is released, and its certificate would be newer than the node's revocation.
+pub(super) async fn departure(
+    client: &Client,
+    object: &CertificateSigningRequest,
+) -> Result<Option<String>, Error> {
+    let requester = object.spec.username.as_deref().and_then(identity::node_in);
+    let Some(name) = requester.filter(|name| api::names::is_dns_subdomain(name)) else { return Ok(None) };
+    let left = client.find_protected::<ConfigMap>(&DEPARTED_NODES, LEFT_NAMESPACE, name).await?;
+    Ok(left.map(|_| format!("node {name} has left the cluster")))
+}
+
 /// Returns the reason to deny an authorized request for a client certificate, or `None` to approve it.
 pub(super) async fn denial_reason(
     client: &Client,
@@ -37,7 +47,7 @@ pub(super) async fn denial_reason(
     if is_in(NODE_TOKENS) {
         reserve(client, &joining(name, request, is_in(SERVER_TOKENS))).await
     } else {
-        // A renewal needs no Node, which a node could recreate. The authorizer denies a node that has left.
+        // A renewal needs no Node, which a node could recreate.
         Ok(None)
     }
 }
@@ -70,8 +80,7 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
     let key = |node: &Node| annotation(&node.metadata, JOIN_KEY).map(str::to_owned);
     // Do not reuse the name of a node that has left the cluster. That machine may still have its certificate
     // and could impersonate the new node.
-    let left = client.namespaced::<ConfigMap>(LEFT_NAMESPACE).get_opt(name).await?;
-    let left = left.and_then(|map| client::protected::accept(&DEPARTED_NODES, Arc::new(map)));
+    let left = client.find_protected::<ConfigMap>(&DEPARTED_NODES, LEFT_NAMESPACE, name).await?;
     if left.as_ref().is_some_and(|left| annotation(&left.metadata, JOIN_KEY) != key(node).as_deref()) {
         return Ok(Some(format!(
             "node name {name} was used by another machine, which may still have its certificate: \

@@ -6,7 +6,7 @@ use k8s_openapi::{
     ByteString,
     api::{
         certificates::v1::{CertificateSigningRequest, ClusterTrustBundle},
-        core::v1::ConfigMap,
+        core::v1::{ConfigMap, Namespace},
     },
 };
 use serde_json::json;
@@ -79,4 +79,19 @@ async fn an_approval_with_an_old_timestamp_is_signed() {
         c.client.all::<CertificateSigningRequest>().get("r").await.unwrap().status?.certificate
     };
     cluster.wait("the certificate", certificate).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pending_request_of_a_removed_node_is_denied() {
+    let cluster = Cluster::only("csrapproving").await;
+    cluster.create::<Namespace>(json!({"metadata": {"name": "kube-node-lease"}})).await;
+    cluster.create::<ConfigMap>(json!({"metadata": {"name": "n1", "namespace": "kube-node-lease"}})).await;
+    let spec = json!({"request": ByteString(request("system:node:n1", "system:nodes", &[]).into_bytes()),
+        "signerName": "kubernetes.io/kube-apiserver-client-kubelet", "username": "system:node:n1",
+        "groups": ["system:nodes"], "usages": ["digital signature", "client auth"]});
+    cluster.create::<CertificateSigningRequest>(json!({"metadata": {"name": "r"}, "spec": spec})).await;
+    let conditions = async |c: &Cluster| {
+        c.client.all::<CertificateSigningRequest>().get("r").await.unwrap().status?.conditions
+    };
+    assert_eq!(cluster.wait("the decision", conditions).await[0].type_, "Denied");
 }
