@@ -471,8 +471,9 @@ pub const FRONT_PROXY_AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 /// creates a new client.
 pub const AGGREGATED_CLIENTS_MAX: usize = 64;
 
-/// Maximum size of an extension server's discovery document.
-pub const DISCOVERY_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum size of an extension server's discovery document. A custom metrics adapter lists every metric as a
+/// resource, and this fits about 250,000.
+pub const DISCOVERY_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Timeout for an aggregated API server's response during a gRPC call. It applies separately to the headers
 /// and to the body. The total stays below 34 s, after which Kontiki's client considers this server failed.

@@ -56,6 +56,7 @@ async fn echo_request(mut request: Request<Incoming>, connection: usize) -> http
     let published = match path.as_str() {
         "/apis/behind.io/v1" => json!({"resources": [{"name": "things", "kind": "Thing", "verbs": ["get"]},
             {"name": "workers/load", "kind": "Load", "verbs": ["get"]}]}),
+        "/apis/behind.io/v3" => json!({"resources": [], "padding": "x".repeat(5 << 20)}),
         "/apis" if echoed["headers"]["accept"].to_string().contains("APIGroupDiscoveryList") => {
             let version = json!({"version": "v2", "resources": [{"resource": "jobs", "verbs": ["get"]}]});
             json!({"items": [{"metadata": {"name": "behind.io"}, "versions": [version]}]})
@@ -294,6 +295,22 @@ async fn an_extension_server_may_publish_only_aggregated_discovery() {
     wait_for("the resources of v2", async || {
         let groups = admin.get("/apis").await.json();
         groups["items"].as_array().unwrap().iter().any(|group| group["versions"][0] == expected)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_extension_server_with_a_large_discovery_document_is_available() {
+    let cluster = Cluster::start().await;
+    behind(&cluster).await;
+    let mut admin = cluster.admin().await;
+    let mut large = admin.get(&format!("{SERVICES}/v1.behind.io")).await.json();
+    large["metadata"] = json!({"name": "v3.behind.io"});
+    large["spec"]["version"] = "v3".into();
+    admin.create(SERVICES, &large).await;
+    wait_for("v3 to be available", async || {
+        let stored = admin.get(&format!("{SERVICES}/v3.behind.io")).await.json();
+        stored["status"]["conditions"][0]["status"] == "True"
     })
     .await;
 }
