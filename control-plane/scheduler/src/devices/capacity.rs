@@ -42,15 +42,19 @@ fn round_up_request(requested: Option<Quantity>, capacity: &DeviceCapacity) -> O
         return values.iter().map(read).filter(|value| *value >= requested).min();
     }
     let Some(range) = policy.and_then(|policy| policy.valid_range.as_ref()) else { return Some(requested) };
-    let min = read(&range.min);
-    let amount = match range.step.as_ref().map(|step| read(step).units()) {
+    let (min, step, max) = (read(&range.min), range.step.as_ref().map(read), range.max.as_ref().map(read));
+    // A range with a fraction counts in thousandths, and any other in whole units.
+    let is_fractional = [Some(min), step, max].into_iter().flatten().any(|one| one.rounded_up() != one);
+    let count = |amount: Quantity| if is_fractional { amount.millis() } else { amount.units() };
+    let amount = match step.map(count) {
         Some(step @ 1..) if requested > min => {
-            let steps = (requested.minus(min).units() - 1) / step + 1;
-            min.plus(Quantity::from_bytes(steps.checked_mul(step)?))
+            let steps = (count(requested.minus(min)) - 1) / step + 1;
+            let added = steps.checked_mul(step)?;
+            min.plus(if is_fractional { Quantity::from_millis(added) } else { Quantity::from_bytes(added) })
         }
         Some(_) | None => requested.max(min),
     };
-    range.max.as_ref().is_none_or(|max| amount <= read(max)).then_some(amount)
+    max.is_none_or(|max| amount <= max).then_some(amount)
 }
 
 #[cfg(test)]
@@ -63,6 +67,7 @@ mod tests {
     fn requests_are_rounded_up_per_policy() {
         let range = json!({"default": "2Gi", "validRange": {"min": "2Gi", "step": "2Gi", "max": "6Gi"}});
         let values = json!({"default": "1Gi", "validValues": ["1Gi", "4Gi"]});
+        let tenths = json!({"default": "100m", "validRange": {"min": "100m", "step": "100m"}});
         for (policy, requested, expect) in [
             (&json!(null), None, Some("8Gi")),
             (&json!(null), Some("3Gi"), Some("3Gi")),
@@ -71,6 +76,8 @@ mod tests {
             (&range, Some("3Gi"), Some("4Gi")),
             (&range, Some("4Gi"), Some("4Gi")),
             (&range, Some("7Gi"), None),
+            (&tenths, Some("200m"), Some("200m")),
+            (&tenths, Some("250m"), Some("300m")),
             (&values, Some("2Gi"), Some("4Gi")),
             (&values, Some("5Gi"), None),
         ] {
