@@ -132,7 +132,8 @@ pub(crate) fn allocate<'a>(
 pub(super) fn pools_of<'a>(node: &Node, devices: &'a Devices) -> Vec<&'a Pool> {
     let listed =
         |name: &str| devices.pools_of.get(name).into_iter().flatten().filter_map(|id| devices.pools.get(id));
-    let reaches = |pool: &&Pool| (0..pool.len()).any(|at| pool.reach(at).includes(node));
+    let reaches =
+        |pool: &&Pool| pool.is_expected_on(node) || (0..pool.len()).any(|at| pool.reach(at).includes(node));
     let mut pools: Vec<&Pool> = listed(&node.name).chain(listed("").filter(reaches)).collect();
     let waits = |pool: &Pool| {
         let is_waiting = |at| pool.device(at).binding_conditions.is_some() && pool.reach(at).includes(node);

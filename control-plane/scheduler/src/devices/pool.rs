@@ -171,6 +171,21 @@ impl Pool {
         }
     }
 
+    /// Whether the pool is incomplete, and its published slices suggest that it will have devices for `node`.
+    pub(super) fn is_expected_on(&self, node: &Node) -> bool {
+        if self.state != State::Incomplete {
+            return false;
+        }
+        let specs = || self.slices.values().map(|slice| &slice.spec);
+        let newest = specs().map(|spec| spec.pool.generation).max();
+        specs().filter(|spec| Some(spec.pool.generation) == newest).any(|spec| {
+            let access =
+                NodeAccess::new(spec.node_name.as_deref(), spec.node_selector.as_ref(), spec.all_nodes);
+            access.includes(node)
+                || spec.per_device_node_selection == Some(true) && spec.shared_counters.is_some()
+        })
+    }
+
     /// Evaluates `selector` for a device, caching the result under its source `text`.
     pub(super) fn matches(
         &self,

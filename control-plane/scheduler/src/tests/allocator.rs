@@ -164,6 +164,20 @@ fn only_complete_pools_of_the_newest_generation_count() {
 }
 
 #[test]
+fn a_request_for_all_devices_waits_for_a_pool_that_has_only_counters() {
+    for selection in ["allNodes", "perDeviceNodeSelection"] {
+        let mut cluster = two_nodes();
+        publish(&mut cluster, "s", "a", gpus(&[0]));
+        let mut slice = json!({"nodeName": null, "pool": {"resourceSliceCount": 2},
+            "sharedCounters": [{"name": "card", "counters": {"memory": {"value": "1"}}}]});
+        slice[selection] = json!(true);
+        publish(&mut cluster, "t", "rack", slice);
+        let why = allocate(&mut cluster, "c", exactly(json!({"allocationMode": "All"})));
+        assert!(why.ends_with("resource pool gpu.io/rack is currently being updated"), "{selection}: {why}");
+    }
+}
+
+#[test]
 fn partitions_take_from_shared_counters() {
     let mut cluster = two_nodes();
     let counters = |memory: &str| json!({"memory": {"value": memory}});
