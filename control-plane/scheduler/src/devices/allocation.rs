@@ -48,10 +48,27 @@ pub(crate) fn build(
 /// has alternatives.
 pub(crate) fn score(requests: &Requests<'_>, choices: &[Choice<'_>]) -> Option<i64> {
     let firsts = choices.chunk_by(|a, b| a.request == b.request).map(|of_request| &of_request[0]);
-    let ranked = firsts.filter(|choice| requests.requests[choice.request].alternatives.len() > 1);
+    let ranked = firsts.filter(|choice| {
+        let request = &requests.requests[choice.request];
+        request.alternatives[choice.alternative].name != request.name
+    });
     let points =
         ranked.map(|choice| ALTERNATIVES_MAX.saturating_sub(choice.alternative)).reduce(|a, b| a + b)?;
     i64::try_from(points).ok()
+}
+
+/// Scores the `firstAvailable` alternatives of an existing allocation, on the scale of [`score`].
+pub(crate) fn score_existing(claim: &ResourceClaim, allocation: &AllocationResult) -> i64 {
+    let requested = claim.spec.as_ref().and_then(|spec| spec.devices.as_ref());
+    let mut points = 0;
+    for request in requested.into_iter().flat_map(|requested| requested.requests.iter().flatten()) {
+        let chosen = request.first_available.iter().flatten().position(|alternative| {
+            let name = format!("{}/{}", request.name, alternative.name);
+            results(allocation).iter().any(|result| result.request == name)
+        });
+        points += chosen.map_or(0, |at| ALTERNATIVES_MAX.saturating_sub(at));
+    }
+    i64::try_from(points).unwrap_or(0)
 }
 
 fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {

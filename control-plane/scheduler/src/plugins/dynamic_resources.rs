@@ -175,7 +175,12 @@ impl<'a> DynamicResources<'a> {
         }
         let steps = (SEARCH_STEPS_MAX / nodes.max(1)).max(SEARCH_STEPS_MIN);
         match allocator::allocate(&self.requests, node, self.devices, steps, &mut self.budget) {
-            Ok(choices) => Ok(Ok(allocation::score(&self.requests, &choices))),
+            Ok(choices) => {
+                // Existing allocations add the same to every node, which narrows the normalized differences.
+                let existing =
+                    self.allocated.iter().map(|(claim, kept)| allocation::score_existing(claim, kept));
+                Ok(Ok(allocation::score(&self.requests, &choices).map(|new| new + existing.sum::<i64>())))
+            }
             Err(Failure::Unfit(why)) => Ok(Err(Reason::unresolvable(why))),
             Err(Failure::Error(why)) => Err(CycleError::Error(why)),
         }

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::{cluster, merge, node, pod};
 use crate::{
-    cluster::Cluster, cycle::Scheduler, devices::allocation, plugins::dynamic_resources::DynamicResources,
+    cluster::Cluster, cycle::Scheduler, devices::allocation, framework::LastFilter,
+    plugins::dynamic_resources::DynamicResources,
 };
 
 const NOT_ALL: &str = "0/2 nodes are available: 2 cannot allocate all claims.";
@@ -327,4 +328,22 @@ fn devices_are_scored_as_the_extended_resource_of_their_class() {
         let slot = Scheduler::new(profile).choose(&incoming, &mut cluster).unwrap();
         assert_eq!(cluster.nodes[slot].name, expect, "{strategy}");
     }
+}
+
+#[test]
+fn existing_allocations_and_single_alternatives_are_scored() {
+    let mut cluster = two_nodes();
+    publish(&mut cluster, "s", "a", gpus(&[0, 0]));
+    let (many, one) = (requesting(json!({"name": "many", "count": 3})), requesting(json!({"name": "one"})));
+    let listing = |all: Value| json!({"requests": [{"name": "r", "firstAvailable": all}]});
+    assert_eq!(allocate(&mut cluster, "old", listing(json!([many, one]))), "a: r/one=d0");
+    let new = json!({"metadata": {"namespace": "default", "name": "new"}, "spec": {"devices": listing(json!([one]))}});
+    cluster
+        .devices
+        .put_claim(&ObjectKey::new("default", "new"), Some(Arc::new(serde_json::from_value(new).unwrap())));
+    let claims = ["old", "new"].map(|name| json!({"name": name, "resourceClaimName": name}));
+    let incoming = pod("p", json!({"spec": {"resourceClaims": claims}}));
+    let mut plugin = DynamicResources::prepare(&incoming, &cluster.devices).unwrap();
+    let score = plugin.filter(&cluster.nodes[cluster.slot_of("a").unwrap()], 1).unwrap();
+    assert_eq!(score.ok().flatten(), Some(7 + 8));
 }
