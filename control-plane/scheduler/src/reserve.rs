@@ -156,9 +156,7 @@ impl Claims {
             }
             // Count from the allocation. Otherwise, pods that share the claim would time out in turns, and
             // it would never be deallocated.
-            let since = allocation::of(&claim).and_then(|one| one.allocation_timestamp.as_ref());
-            let waited = since.map(|since| client::clock::now().duration_since(since.0).as_secs_f64());
-            if waited.is_some_and(|waited| waited > self.timeout.as_secs_f64()) {
+            if allocation::is_older_than(&claim, self.timeout) {
                 return Err(format!("device binding timeout: claim={}", key.name));
             }
             are_ready = false;

@@ -95,6 +95,8 @@ impl Work {
             |one: &Profile| (one.name.clone(), Scheduler::with_plugins(one.clone(), &options.registry));
         let schedulers: HashMap<String, Scheduler> = options.profiles.iter().map(scheduler).collect();
         let reads_objects = schedulers.values().any(Scheduler::reads_objects);
+        let mut cluster = Cluster::default();
+        cluster.devices.binding_timeout = Some(options.claims_timeout);
         Self {
             pending_pods: reads_objects
                 .then(|| context.informers.select(Selection::of_fields("spec.nodeName="))),
@@ -108,7 +110,7 @@ impl Work {
             caches,
             pod_groups: None,
             informers: context.informers.clone(),
-            cluster: Cluster::default(),
+            cluster,
             gangs: Gangs::default(),
             attempt: None,
             extender_state: ExtenderState::No,

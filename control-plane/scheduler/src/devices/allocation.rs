@@ -1,5 +1,7 @@
 //! Builds and inspects a ResourceClaim's `status.allocation`.
 
+use std::time::Duration;
+
 use k8s_openapi::{
     api::{
         core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm},
@@ -197,6 +199,14 @@ pub(crate) fn is_same(a: &AllocationResult, b: &AllocationResult) -> bool {
         (&one.driver, &one.pool, &one.device, one.share_id.as_deref())
     }
     a.node_selector == b.node_selector && results(a).iter().map(id).eq(results(b).iter().map(id))
+}
+
+/// Whether a claim was allocated more than `timeout` ago.
+pub(crate) fn is_older_than(claim: &ResourceClaim, timeout: Duration) -> bool {
+    let since = of(claim).and_then(|one| one.allocation_timestamp.as_ref());
+    since.is_some_and(|since| {
+        client::clock::now().duration_since(since.0).as_secs_f64() > timeout.as_secs_f64()
+    })
 }
 
 /// Whether all binding conditions of the claim's devices are true. Returns an error if a binding failure

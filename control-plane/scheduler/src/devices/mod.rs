@@ -20,6 +20,7 @@ mod totals;
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,
+    time::Duration,
 };
 
 use client::{ObjectKey, refs};
@@ -90,6 +91,8 @@ pub struct Devices {
     pub(crate) taint_rules: Vec<Arc<DeviceTaintRule>>,
     /// Claims being released. Their allocations must not be used in the meantime.
     pub(crate) releasing: HashSet<ObjectKey>,
+    /// How long an allocation may take to meet its binding conditions. `None` means no limit.
+    pub(crate) binding_timeout: Option<Duration>,
 }
 
 impl Devices {

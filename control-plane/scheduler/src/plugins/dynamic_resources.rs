@@ -165,10 +165,13 @@ impl<'a> DynamicResources<'a> {
             let nodes = allocation.node_selector.as_ref();
             nodes.is_some_and(|selector| !client::nodes::selects(selector, &node.name, &node.labels))
         };
-        let elsewhere: Vec<_> =
-            self.allocated.iter().filter(|(_, allocation)| is_elsewhere(allocation)).collect();
-        if !elsewhere.is_empty() {
-            let given_up = elsewhere.iter().find(|(claim, _)| self.can_release(claim));
+        let unusable: Vec<_> = self
+            .allocated
+            .iter()
+            .filter(|(claim, allocation)| is_elsewhere(allocation) || self.has_failed(claim))
+            .collect();
+        if !unusable.is_empty() {
+            let given_up = unusable.iter().find(|(claim, _)| self.can_release(claim));
             let given_up = given_up.map(|(claim, _)| ObjectKey::of(&claim.metadata));
             self.stranded = self.stranded.take().or(given_up);
             return Ok(Err(Reason::unresolvable("resourceclaim not available on the node")));
@@ -183,6 +186,17 @@ impl<'a> DynamicResources<'a> {
             }
             Err(Failure::Unfit(why)) => Ok(Err(Reason::unresolvable(why))),
             Err(Failure::Error(why)) => Err(CycleError::Error(why)),
+        }
+    }
+
+    /// Whether a claim's devices report a binding failure, or did not become ready in time.
+    fn has_failed(&self, claim: &ResourceClaim) -> bool {
+        match allocation::is_ready(claim) {
+            Ok(true) => false,
+            Ok(false) => {
+                self.devices.binding_timeout.is_some_and(|timeout| allocation::is_older_than(claim, timeout))
+            }
+            Err(_) => true,
         }
     }
 

@@ -168,3 +168,20 @@ async fn the_binding_timeout_counts_from_the_allocation() {
     api.pod("p", using("c")).await;
     assert_eq!(api.all_bound().await, ["p"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_allocation_that_another_pod_holds_rules_out_all_nodes() {
+    let result = json!({"request": "r", "driver": "gpu.io", "pool": "n", "device": "d",
+        "bindingConditions": ["Attached"], "bindingFailureConditions": ["Broken"]});
+    let broken = json!({"type": "Broken", "status": "True", "reason": "Said", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    for (since, conditions) in [(json!("2020-01-01T00:00:00Z"), json!([])), (Value::Null, json!([broken]))] {
+        let api = with_device(json!({"name": "d"})).await;
+        claim(&api, "c").await;
+        let status = json!({"allocation": {"allocationTimestamp": since, "devices": {"results": [result]}},
+            "reservedFor": [{"resource": "pods", "name": "other", "uid": "other"}],
+            "devices": [{"driver": "gpu.io", "pool": "n", "device": "d", "conditions": conditions}]});
+        write_status(&api, "c", status).await;
+        api.pod("p", using("c")).await;
+        api.event("FailedScheduling", "1 resourceclaim not available on the node").await;
+    }
+}
