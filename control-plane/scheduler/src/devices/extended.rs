@@ -25,8 +25,8 @@ use crate::{cluster::Node, pod::Pod, resources::Resources};
 
 /// Prefix of the implicit extended resource name of every DeviceClass.
 const IMPLICIT_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
-/// Maximum length of the pod name prefix in a claim's name, to stay within the name length limit.
-const POD_NAME_BYTES_MAX: usize = 200;
+/// Maximum length of the pod name prefix in a claim's name, so that the name fits in a label value.
+const POD_NAME_BYTES_MAX: usize = 35;
 
 /// The name of the DeviceClass that provides each extended resource.
 pub(crate) type Providers = BTreeMap<String, String>;
@@ -168,11 +168,13 @@ mod tests {
         sidecar["restartPolicy"] = json!("Always");
         let spec = json!({"initContainers": [sidecar, container("init", "3")],
             "containers": [container("a", "2"), container("b", "2")]});
-        let pod = serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).unwrap();
+        let pod =
+            serde_json::from_value(json!({"metadata": {"name": "p".repeat(100)}, "spec": spec})).unwrap();
         let pod = Pod::read(&pod).unwrap();
         let providers = Arc::new([("a.io/gpu".to_owned(), "gpu".to_owned())].into());
         let mut node = Node { providers, ..Node::default() };
         let extended = ExtendedClaim::of(&pod, &node).unwrap();
+        assert_eq!(extended.claim.metadata.name.as_ref().unwrap().len(), 63);
         let requests = extended.claim.spec.unwrap().devices.unwrap().requests.unwrap();
         let counts: Vec<_> = requests.into_iter().map(|one| one.exactly.unwrap().count.unwrap()).collect();
         assert_eq!(counts, [1, 2, 1, 1]);
