@@ -75,16 +75,29 @@ impl Resources {
     }
 
     /// Like [`Resources::of_pod`], but with defaults for unset requests, so that pods without requests do not
-    /// pile up on one node.
+    /// pile up on one node. A pod with pod-level requests gets a default only for a resource that it does not
+    /// request anywhere.
     pub fn for_scoring(pod: &Pod) -> Self {
+        let pod_level = pod
+            .spec
+            .as_ref()
+            .filter(|spec| requests(spec.resources.as_ref()).is_some_and(|list| !list.is_empty()));
+        let has_default = |name: &str| {
+            pod_level.is_none_or(|spec| {
+                let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+                let lists = containers.filter_map(|container| requests(container.resources.as_ref()));
+                lists.chain(spec.overhead.as_ref()).all(|list| !list.contains_key(name))
+            })
+        };
+        let (defaults_cpu, defaults_memory) = (has_default("cpu"), has_default("memory"));
         Self::aggregate(pod, |container| {
             let mut requested = Self::of_container(pod, container);
             let written = requests(container.resources.as_ref());
             let is_unset = |name: &str| written.is_none_or(|list| !list.contains_key(name));
-            if requested.cpu_m == 0 && is_unset("cpu") {
+            if defaults_cpu && requested.cpu_m == 0 && is_unset("cpu") {
                 requested.cpu_m = SCORED_CPU_M;
             }
-            if requested.memory == 0 && is_unset("memory") {
+            if defaults_memory && requested.memory == 0 && is_unset("memory") {
                 requested.memory = SCORED_MEMORY;
             }
             requested
@@ -210,5 +223,19 @@ mod tests {
             .map(|(name, amount)| (name.into(), KubeQuantity(amount.into())));
         let amounts = Resources::read(Some(&list.into()));
         assert_eq!((amounts.cpu_m, amounts.memory), (0, 1));
+    }
+
+    #[test]
+    fn pod_level_requests_limit_the_scoring_defaults() {
+        use serde_json::json;
+        let memory = json!({"requests": {"memory": "1Gi"}});
+        let cpu = json!({"requests": {"cpu": "1"}});
+        for (of_pod, of_first, expect) in
+            [(&json!({}), &cpu, 1100), (&memory, &cpu, 1000), (&memory, &json!({}), 200)]
+        {
+            let spec = json!({"resources": of_pod, "containers": [{"name": "a", "resources": of_first}, {"name": "b"}]});
+            let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+            assert_eq!(Resources::for_scoring(&pod).cpu_m, expect, "{spec}");
+        }
     }
 }
