@@ -85,12 +85,14 @@ pub(crate) struct ExtenderCall {
     pub(crate) extenders: Vec<Arc<Extender>>,
     pub(crate) pod: Pod,
     pub(crate) nodes: Vec<Arc<Node>>,
+    /// The name of the pod's nominated node, if any.
+    pub(crate) nominated: Option<String>,
 }
 
 impl ExtenderCall {
     /// Runs the extenders' filters in sequence, then collects their scores.
     pub(crate) async fn run(self) -> Result<Verdict, String> {
-        let Self { client, extenders, pod, mut nodes } = self;
+        let Self { client, extenders, pod, mut nodes, nominated } = self;
         // Fetch the full Pod, which extenders need but the scheduler does not cache.
         let whole = client
             .namespaced::<KubePod>(&pod.namespace)
@@ -99,22 +101,16 @@ impl ExtenderCall {
             .map_err(|why| chain(&why))?;
         let pod = whole.filter(|whole| refs::uid(whole) == pod.uid).ok_or("pod does not exist any more")?;
         let mut verdict = Verdict::default();
-        for extender in &extenders {
-            let Some(verb) = extender.filter_verb.as_ref().filter(|_| !nodes.is_empty()) else { continue };
-            match extender.call(verb, extender.arguments(&pod, &nodes)).await {
-                Ok(response) => {
-                    let passed = feasible_nodes(&response);
-                    nodes.retain(|node| passed.contains(refs::name(&**node)));
-                    for failed in ["FailedNodes", "FailedAndUnresolvableNodes"] {
-                        let reported = field(&response, failed).as_object().into_iter().flatten();
-                        verdict.refusals.extend(
-                            reported.filter_map(|(node, why)| Some((node.clone(), why.as_str()?.to_owned()))),
-                        );
-                    }
-                }
-                Err(why) if extender.ignorable => warn!(why, "ignorable extender failed"),
-                Err(why) => return Err(why),
-            }
+        // Offer the nominated node alone first, because an extender may return only the node that it prefers.
+        let is_nominated = |node: &&Arc<Node>| nominated.as_deref() == Some(refs::name(&***node));
+        let mut first: Vec<Arc<Node>> = nodes.iter().filter(is_nominated).cloned().collect();
+        if nodes.len() > 1
+            && filter(&extenders, &pod, &mut first, &mut verdict).await.is_ok()
+            && !first.is_empty()
+        {
+            nodes = first;
+        } else {
+            filter(&extenders, &pod, &mut nodes, &mut verdict).await?;
         }
         verdict.scores = nodes.iter().map(|node| (refs::name(&**node).to_owned(), 0)).collect();
         for extender in &extenders {
@@ -181,19 +177,45 @@ impl Extender {
     }
 }
 
+/// Removes the nodes that an extender rejects, and records the reasons in `verdict`.
+async fn filter(
+    extenders: &[Arc<Extender>],
+    pod: &KubePod,
+    nodes: &mut Vec<Arc<Node>>,
+    verdict: &mut Verdict,
+) -> Result<(), String> {
+    for extender in extenders {
+        let Some(verb) = extender.filter_verb.as_ref().filter(|_| !nodes.is_empty()) else { continue };
+        match extender.call(verb, extender.arguments(pod, nodes)).await {
+            Ok(response) => {
+                let passed = feasible_nodes(&response, extender.node_cache_capable);
+                nodes.retain(|node| passed.contains(refs::name(&**node)));
+                for failed in ["FailedNodes", "FailedAndUnresolvableNodes"] {
+                    let reported = field(&response, failed).as_object().into_iter().flatten();
+                    verdict.refusals.extend(
+                        reported.filter_map(|(node, why)| Some((node.clone(), why.as_str()?.to_owned()))),
+                    );
+                }
+            }
+            Err(why) if extender.ignorable => warn!(why, "ignorable extender failed"),
+            Err(why) => return Err(why),
+        }
+    }
+    Ok(())
+}
+
 /// Looks up a field case-insensitively, as Go does. Extenders rely on this.
 fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
     let found = object.as_object().into_iter().flatten().find(|(key, _)| key.eq_ignore_ascii_case(name));
     found.map_or(&Value::Null, |(_, value)| value)
 }
 
-/// Returns the nodes that passed a filter call, from either `NodeNames` or `Nodes`.
-fn feasible_nodes(response: &Value) -> HashSet<&str> {
-    let named = field(response, "NodeNames").as_array().into_iter().flatten();
-    let whole = field(response, "Nodes")["items"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|node| &node["metadata"]["name"]);
-    named.chain(whole).filter_map(Value::as_str).collect()
+/// Returns the nodes that passed a filter call. `NodeNames` counts only from an extender that caches nodes,
+/// and then takes precedence over `Nodes`.
+fn feasible_nodes(response: &Value, caches_nodes: bool) -> HashSet<&str> {
+    if let Some(names) = field(response, "NodeNames").as_array().filter(|_| caches_nodes) {
+        return names.iter().filter_map(Value::as_str).collect();
+    }
+    let nodes = field(field(response, "Nodes"), "items").as_array().into_iter().flatten();
+    nodes.filter_map(|node| field(field(node, "metadata"), "name").as_str()).collect()
 }

@@ -8,7 +8,11 @@ use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 
 use super::service::Api;
-use crate::{configuration, extender::Transport};
+use crate::{
+    configuration,
+    extender::{ExtenderCall, Transport},
+    pod::Pod,
+};
 
 /// An extender that rejects the node `n`, prefers `best`, and records bind requests.
 #[derive(Debug, Default)]
@@ -35,6 +39,8 @@ impl Transport for FakeExtender {
                 nodes.retain(|node| node["metadata"]["annotations"]["free"] == "yes");
                 json!({"Nodes": request["Nodes"]})
             }
+            "both" => json!({"NodeNames": ["named"], "Nodes": {"Items": [{"Metadata": {"Name": "whole"}}]}}),
+            "first" => json!({"Nodes": {"items": [request["Nodes"]["items"][0]]}}),
             "bind" => {
                 self.bound.lock().unwrap().push(request);
                 json!({"Error": ""})
@@ -137,4 +143,38 @@ async fn a_pod_that_an_extender_rejected_is_retried_when_a_node_is_annotated() {
         .await
         .unwrap();
     assert_eq!(api.all_bound().await, ["p"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_filter_is_offered_the_nominated_node_first_and_returns_one_list() {
+    const NODES: [&str; 3] = ["n", "named", "whole"];
+    let api = Api::start().await;
+    let pod = Pod::read(&api.pod("p", json!({})).await).unwrap();
+    for (verb, caches_nodes, nominated, expect) in [
+        ("both", true, None, vec!["named"]),
+        ("both", false, None, vec!["whole"]),
+        ("first", false, None, vec!["n"]),
+        ("first", false, Some("whole"), vec!["whole"]),
+        ("filter", false, Some("n"), vec!["named", "whole"]),
+    ] {
+        let extenders =
+            json!([{"urlPrefix": "http://a", "filterVerb": verb, "nodeCacheCapable": caches_nodes}]);
+        let file = json!({"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "extenders": extenders});
+        let transport = Arc::new(FakeExtender::default());
+        let options =
+            configuration::read(&file.to_string(), crate::Registry::default(), &|_| Ok(transport.clone()));
+        let node = |name: &str| {
+            Arc::new(serde_json::from_value::<Node>(json!({"metadata": {"name": name}})).unwrap())
+        };
+        let call = ExtenderCall {
+            client: api.client.clone(),
+            extenders: options.unwrap().extenders,
+            pod: pod.clone(),
+            nodes: NODES.into_iter().map(node).collect(),
+            nominated: nominated.map(str::to_owned),
+        };
+        let verdict = call.run().await.unwrap();
+        let passed: Vec<&str> = NODES.into_iter().filter(|name| verdict.refusal(name).is_none()).collect();
+        assert_eq!(passed, expect, "{verb} {caches_nodes} {nominated:?}");
+    }
 }

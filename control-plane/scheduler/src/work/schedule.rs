@@ -138,8 +138,10 @@ impl Work {
                     // A change during the call may invalidate a rejection.
                     self.rejected_by_extenders.insert(pod.uid.clone());
                     let client = self.client.clone();
+                    let nominated =
+                        self.cluster.nomination(&pod.uid).map(|slot| self.cluster.nodes[slot].name.clone());
                     round.extender_call =
-                        Some(ExtenderCall { client, extenders, pod, nodes: nodes.collect() });
+                        Some(ExtenderCall { client, extenders, pod, nodes: nodes.collect(), nominated });
                     return;
                 }
                 Err(refused) => Err(refused),
