@@ -76,8 +76,10 @@ pub(crate) fn start(context: &Context, _: &Options) {
         })
         .watches(&controller.rules, move |change| {
             let all = all_claims.list();
-            let affected =
-                all.iter().filter(|claim| plan::matching_devices(claim, change.object()).next().is_some());
+            let affected = all.iter().filter(|claim| {
+                let mut states = change.old.iter().chain(&change.new);
+                states.any(|rule| plan::matching_devices(claim, rule).next().is_some())
+            });
             affected.map(|claim| ObjectKey::of(&claim.metadata)).collect()
         })
         .run(controller);

@@ -43,6 +43,8 @@ struct Impact {
     /// The namespace and name of each pod that is pending eviction, or would be under `NoExecute`.
     pods: BTreeSet<(String, String)>,
     evicted: usize,
+    /// Whether a pod will be affected once it is bound, which changes neither its claim nor the rule.
+    awaits_binding: bool,
 }
 
 struct Reporter {
@@ -106,8 +108,9 @@ impl Reconcile for Reporter {
         if is_reported && !plan::evicts(&rule) || conditions.len() >= CONDITIONS_MAX {
             return Ok(After::Change);
         }
-        let condition = condition(&rule, &self.impact(&rule), before.as_ref());
-        let next = if condition.status == "True" {
+        let impact = self.impact(&rule);
+        let condition = condition(&rule, &impact, before.as_ref());
+        let next = if condition.status == "True" || impact.awaits_binding {
             After::Delay(limits::TAINT_RULE_STATUS_PERIOD)
         } else {
             After::Change
@@ -146,8 +149,13 @@ impl Reporter {
             let namespace = refs::namespace(&*claim);
             for consumer in claim.status.iter().flat_map(|status| status.reserved_for.iter().flatten()) {
                 let pod = self.pods.find(namespace, &consumer.name);
-                let pod = pod.filter(|pod| pods::is_active(pod) && !pods::node_name(pod).is_empty());
-                if pod.is_some_and(|pod| refs::uid(&*pod) == consumer.uid) {
+                let Some(pod) = pod.filter(|pod| pods::is_active(pod) && refs::uid(&**pod) == consumer.uid)
+                else {
+                    continue;
+                };
+                if pods::node_name(&pod).is_empty() {
+                    impact.awaits_binding = true;
+                } else {
                     impact.pods.insert((namespace.to_owned(), consumer.name.clone()));
                 }
             }

@@ -154,6 +154,32 @@ async fn removing_a_taint_reports_that_the_eviction_is_canceled() {
     assert_eq!(cluster.wait("the event", reported).await, "Cancelling deletion");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_pending_eviction_follows_the_binding_and_the_selector() {
+    let cluster = with_consumers(&[]).await;
+    let claims = json!([{"name": "gpu", "resourceClaimName": "c"}]);
+    cluster.add::<Pod>("p", json!({"containers": [{"name": "c"}], "resourceClaims": claims})).await;
+    let uid = cluster.api::<Pod>().get("p").await.unwrap().metadata.uid;
+    let consumers = json!({"reservedFor": [{"resource": "pods", "name": "p", "uid": uid}]});
+    cluster.merge_status::<ResourceClaim>("ns", "c", consumers).await;
+    let later = client::clock::whole_seconds(client::clock::now() + jiff::SignedDuration::from_hours(1));
+    let spec =
+        json!({"deviceSelector": {}, "taint": {"key": "hot", "effect": "NoExecute", "timeAdded": later}});
+    cluster.create::<DeviceTaintRule>(json!({"metadata": {"name": "all"}, "spec": spec})).await;
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    cluster.create::<Node>(json!({"metadata": {"name": "n"}})).await;
+    cluster.api::<Pod>().merge("p", &json!({"spec": {"nodeName": "n"}})).await.unwrap();
+    let is_pending = async |c: &Cluster| {
+        let rule = c.client.all::<DeviceTaintRule>().get("all").await.unwrap();
+        rule.status?.conditions?.pop().filter(|one| one.reason == "PodsPendingEviction")
+    };
+    cluster.wait("the condition", is_pending).await;
+    let narrowed = json!({"spec": {"deviceSelector": {"device": "e"}}});
+    cluster.client.all::<DeviceTaintRule>().merge("all", &narrowed).await.unwrap();
+    tokio::time::sleep(std::time::Duration::from_secs(10)).await;
+    assert_eq!(cluster.messages("DeviceTaintManagerEviction").await.pop().unwrap(), "Cancelling deletion");
+}
+
 /// Starts a cluster in which these pods use the allocated claim `c`.
 async fn with_consumers(pods: &[&str]) -> Cluster {
     let cluster = Cluster::start().await;
