@@ -17,6 +17,7 @@ use crate::{
     Options, Registry,
     extender::{Extender, Transport},
     limits::EXTENDER_TIMEOUT,
+    plugins::arguments,
     profile::Profile,
 };
 
@@ -109,8 +110,9 @@ struct ManagedResource {
 pub fn read(text: &str, registry: Registry, connect: Connect<'_>) -> Result<Options, Invalid> {
     let mut tree: Value = api::yaml::from_str(text).map_err(|why| Invalid(why.to_string()))?;
     if let Some(fields) = tree.as_object_mut() {
-        fields.retain(|name, value| !WITHOUT_EFFECT.contains(&name.as_str()) && !value.is_null());
+        fields.retain(|name, _| !WITHOUT_EFFECT.contains(&name.as_str()));
     }
+    arguments::remove_unset(&mut tree);
     let file: File = api::json::from_value(tree).map_err(|why| Invalid(why.to_string()))?;
     options(file, registry, connect).map_err(Invalid)
 }

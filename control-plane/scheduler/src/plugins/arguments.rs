@@ -13,6 +13,9 @@ use crate::{
 
 /// Maximum configurable score of a `RequestedToCapacityRatio` shape point.
 const SHAPE_SCORE_MAX: u8 = 10;
+/// The optional fields of a configuration for which an empty string means unset.
+const UNSET_IF_EMPTY: [&str; 8] =
+    ["caData", "caFile", "certData", "certFile", "defaultingType", "keyData", "keyFile", "serverName"];
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
@@ -102,11 +105,28 @@ pub(crate) fn apply(plugin: &str, args: Value, profile: &mut Profile) -> Result<
     Ok(())
 }
 
+/// Removes the null and empty fields that templates render for unset values. Skips `args`, which a plugin
+/// gets as written.
+pub(crate) fn remove_unset(tree: &mut Value) {
+    if let Some(items) = tree.as_array_mut() {
+        items.iter_mut().for_each(remove_unset);
+    } else if let Some(fields) = tree.as_object_mut() {
+        fields.retain(|name, value| {
+            if name != "args" {
+                remove_unset(value);
+            }
+            let is_empty = value.as_str() == Some("") && UNSET_IF_EMPTY.contains(&name.as_str());
+            !value.is_null() && !is_empty
+        });
+    }
+}
+
 fn parse_arguments<T: DeserializeOwned>(args: Value) -> Result<T, String> {
     let mut args = if args.is_null() { json!({}) } else { args };
     if let Some(fields) = args.as_object_mut() {
         fields.retain(|name, _| name != "apiVersion" && name != "kind");
     }
+    remove_unset(&mut args);
     api::json::from_value(args).map_err(|why| why.to_string())
 }
 

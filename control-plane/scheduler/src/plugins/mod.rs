@@ -1,6 +1,6 @@
 //! The built-in plugins: kube-scheduler's default set, with the same names and order.
 
-mod arguments;
+pub(crate) mod arguments;
 pub mod balanced_allocation;
 mod coscheduling;
 mod default_binder;

@@ -96,6 +96,18 @@ fn a_configuration_that_would_be_misunderstood_is_refused() {
 }
 
 #[test]
+fn null_and_empty_fields_are_unset() {
+    let args = json!({"defaultingType": "", "defaultConstraints": null});
+    for written in [
+        json!({"plugins": null, "pluginConfig": null}),
+        json!({"plugins": {"score": {"enabled": null}}}),
+        json!({"pluginConfig": [{"name": "PodTopologySpread", "args": args}]}),
+    ] {
+        assert_eq!(profile(written), Profile::default());
+    }
+}
+
+#[test]
 fn invalid_default_constraints_are_rejected() {
     let good = json!({"maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": "DoNotSchedule"});
     let list = |change: Value| {
