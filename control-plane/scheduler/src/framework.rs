@@ -90,7 +90,7 @@ pub trait SchedulerPlugin: Send + Sync + 'static {
     }
 
     /// The plugin's score weight in profiles that do not set one. Built-in plugins use weights from 1 to 3.
-    /// Weights above 65,535 count as that value.
+    /// Weights above `u32::MAX` count as that value.
     fn default_weight(&self) -> i64 {
         1
     }

@@ -68,4 +68,4 @@ pub const BIND_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const CREATED_POLL: Duration = Duration::from_millis(10);
 
 /// Highest score weight of a plugin, as in a profile. The sum of the weighted scores must not overflow.
-pub(crate) const WEIGHT_MAX: i64 = u16::MAX as i64;
+pub(crate) const WEIGHT_MAX: i64 = u32::MAX as i64;

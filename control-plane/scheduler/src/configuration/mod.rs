@@ -87,7 +87,7 @@ struct ExtenderConfig {
     preempt_verb: String,
     prioritize_verb: String,
     bind_verb: String,
-    weight: u16,
+    weight: u32,
     /// Ignored: the URL scheme determines whether TLS is used.
     #[serde(rename = "enableHTTPS")]
     _enable_https: Option<IgnoredAny>,

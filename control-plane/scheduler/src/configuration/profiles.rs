@@ -52,7 +52,7 @@ struct PluginSet {
 struct Plugin {
     name: String,
     #[serde(default)]
-    weight: u16,
+    weight: u32,
 }
 
 #[derive(Deserialize)]

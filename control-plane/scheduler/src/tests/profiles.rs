@@ -96,6 +96,15 @@ fn a_configuration_that_would_be_misunderstood_is_refused() {
 }
 
 #[test]
+fn a_weight_can_have_32_bits() {
+    let enabled = json!([{"name": "ImageLocality", "weight": 1_000_000}]);
+    assert_eq!(
+        profile(json!({"plugins": {"score": {"enabled": enabled}}})).weights["ImageLocality"],
+        1_000_000
+    );
+}
+
+#[test]
 fn null_and_empty_fields_are_unset() {
     let args = json!({"defaultingType": "", "defaultConstraints": null});
     for written in [
