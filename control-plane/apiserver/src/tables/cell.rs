@@ -121,12 +121,13 @@ pub fn images(spec: &Value) -> String {
 
 /// A map of labels as `a=b,c=d`, or `<none>`.
 pub fn labels(map: Option<&Value>) -> String {
-    let pairs: Vec<String> = map
+    let mut pairs: Vec<String> = map
         .and_then(Value::as_object)
         .into_iter()
         .flatten()
         .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
         .collect();
+    pairs.sort_unstable();
     if pairs.is_empty() { NONE.into() } else { pairs.join(",") }
 }
 

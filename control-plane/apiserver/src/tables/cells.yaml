@@ -126,3 +126,11 @@
         - resource: {current: {averageValue: "1"}}
         - object: {current: {value: "2", averageValue: "1"}}
   - "cpu: <unknown>/50%, 2/4 + 1 more..."
+- - services
+  - Selector
+  - spec: {selector: {app: a, app.kubernetes.io/name: b}}
+  - app.kubernetes.io/name=b,app=a
+- - apiservices.apiregistration.k8s.io
+  - Available
+  - status: {conditions: [{type: Available, status: Unknown}]}
+  - Unknown

@@ -263,6 +263,7 @@ const API_SERVICES: &[Column] = &[
         match conditions.find(|c| cell::text(c, "/type") == "Available") {
             None => "Unknown".into(),
             Some(met) if cell::text(met, "/status") == "True" => "True".into(),
+            Some(open) if cell::text(open, "/reason").is_empty() => cell::text(open, "/status").into(),
             Some(open) => format!("{} ({})", cell::text(open, "/status"), cell::text(open, "/reason")).into(),
         }
     }),
