@@ -60,9 +60,8 @@ fn json_until_failed_test(object: &Value, patch: &Value) -> Result<Result<Value,
     Ok(Ok(result))
 }
 
-/// Maximum nesting depth of a patched object. It is below the parser's limit, so that the result can be read
-/// back.
-const NESTING_MAX: usize = 100;
+/// Maximum nesting depth of a patched object, the same as for any other object.
+const NESTING_MAX: usize = crate::schema::OBJECT_DEPTH_MAX;
 
 /// Maximum total depth of all `move` and `copy` destinations. Without a limit, each operation could nest the
 /// previous result more deeply and eventually overflow the stack.
@@ -96,7 +95,8 @@ pub fn merge(object: &Value, patch: &Value) -> Result<Value, Status> {
     Ok(result)
 }
 
-/// Unlike the RFC, Kubernetes also removes null fields from the objects in a list.
+/// Unlike the RFC, Kubernetes also removes null fields from the objects in a list, unless the list
+/// replaces an object.
 fn merge_into(target: &mut Value, patch: &Value) {
     match patch {
         Value::Object(changes) => {
@@ -111,6 +111,7 @@ fn merge_into(target: &mut Value, patch: &Value) {
             }
             *target = Value::Object(fields);
         }
+        Value::Array(_) if target.is_object() => target.clone_from(patch),
         Value::Array(items) => {
             let mut copies = vec![Value::Null; items.len()];
             copies.iter_mut().zip(items).for_each(|(copy, item)| merge_into(copy, item));
@@ -183,6 +184,12 @@ mod tests {
     }
 
     #[test]
+    fn the_deepest_valid_object_can_be_patched() {
+        let deep = (0..110).fold(json!(1), |inner, _| json!({"a": inner}));
+        json(&deep, &json!([{"op": "add", "path": "/b", "value": 1}])).unwrap();
+    }
+
+    #[test]
     fn moves_have_a_nesting_limit() {
         // Each round moves the existing value to the bottom of a new nested object.
         let deep = (0..60).fold(json!(1), |inner, _| json!({"a": inner}));
@@ -207,6 +214,8 @@ mod tests {
         assert_eq!(patched, json!({"a": {"c": [2]}}));
         let patched = merge(&json!({}), &json!({"a": [{"b": null}, null]})).unwrap();
         assert_eq!(patched, json!({"a": [{}, null]}));
+        let list = json!({"a": [{"b": null}]});
+        assert_eq!(merge(&json!({"a": {}}), &list).unwrap(), list);
         assert!(merge(&json!({}), &json!([])).is_err());
     }
 

@@ -33,8 +33,8 @@ pub use check::{
 pub use custom::SchemaError;
 pub use defaults::apply_defaults;
 pub(crate) use defaults::is_always_serialized;
-pub(crate) use limits::DOCUMENT_OBJECTS_MAX;
 pub use limits::{CAUSES_MAX, REPORTED_FIELDS_MAX};
+pub(crate) use limits::{DOCUMENT_OBJECTS_MAX, OBJECT_DEPTH_MAX};
 pub use parse::{Decoded, ParseError, Tree, parse_json};
 pub use path::reported_key;
 pub use shape::{DefaultRule, Field, Format, GoField, ListKind, NullElement, PatchStrategy, Shape, Type};

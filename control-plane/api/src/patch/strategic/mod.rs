@@ -357,6 +357,13 @@ fn split_directives(
         let (directives, list) = if let Some(list) = name.strip_prefix(SET_ORDER) {
             (&mut orders, list)
         } else if let Some(list) = name.strip_prefix(DELETE_PRIMITIVES) {
+            // Null removes the whole field, and any other value that is not a list has no effect.
+            if value.is_null() {
+                fields.insert(list.to_owned(), Value::Null);
+            }
+            if !value.is_array() {
+                continue;
+            }
             (&mut deletions, list)
         } else {
             fields.insert(name, value);

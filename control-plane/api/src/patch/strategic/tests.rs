@@ -72,6 +72,10 @@ fn primitive_lists_support_union_and_deletion() {
         json!({"metadata": {"$deleteFromPrimitiveList/finalizers": ["a"]}}),
         finalizers(json!(["b"])),
     );
+    for (value, expect) in [(json!("a"), finalizers(json!(["a"]))), (Value::Null, json!({"metadata": {}}))] {
+        let patch = json!({"metadata": {"$deleteFromPrimitiveList/finalizers": value}});
+        check(finalizers(json!(["a"])), patch, expect);
+    }
 }
 
 #[test]
