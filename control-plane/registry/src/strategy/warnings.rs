@@ -250,8 +250,7 @@ fn overlaps(volume: &Value, messages: &mut Vec<String>) {
                 let file = file.trim_end_matches('/');
                 let key = [file, "/"].concat();
                 let below = seen.range(key.clone()..).next().filter(|(other, _)| other.starts_with(&key));
-                let above =
-                    seen.range(..key.clone()).next_back().filter(|(other, _)| key.starts_with(*other));
+                let above = key.rmatch_indices('/').find_map(|(at, _)| seen.get_key_value(&key[..=at]));
                 if let Some((_, other)) = below.or(above) {
                     let kind = if is_projected { "Projected".to_owned() } else { origin.to_string() };
                     let (shown, other) = (show((file, origin)), show(*other));
@@ -519,6 +518,14 @@ mod tests {
     #[test]
     fn a_persistent_volume_has_fewer_deprecated_types_than_a_pod() {
         assert_eq!(["rbd", "flocker"].map(|kind| of_volume(&json!({"spec": {kind: {}}})).len()), [1, 0]);
+    }
+
+    #[test]
+    fn every_file_below_another_is_reported() {
+        let volume = json!({"configMap": {"items": [{"path": "a"}, {"path": "a/b"}, {"path": "a/c"}]}});
+        let mut messages = Vec::new();
+        overlaps(&volume, &mut messages);
+        assert_eq!(messages.len(), 2);
     }
 
     #[test]

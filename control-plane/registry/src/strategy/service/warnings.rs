@@ -1,5 +1,7 @@
 //! Upstream's warnings for Service fields that are deprecated or ignored for the Service's type.
 
+use std::net::IpAddr;
+
 use serde_json::Value;
 
 use super::{NONE, TOPOLOGY_HINTS, TOPOLOGY_MODE};
@@ -12,6 +14,10 @@ pub(super) fn of(service: &Value) -> Vec<String> {
     let table = [
         (api::meta::annotation(service, TOPOLOGY_HINTS).is_some(), hints.as_str()),
         (is_headless && has("loadBalancerIP"), "spec.loadBalancerIP is ignored for headless services"),
+        (
+            spec["loadBalancerIP"].as_str().is_some_and(is_non_standard),
+            "spec.loadBalancerIP: non-standard IP address: use IPv4 notation without leading zeros",
+        ),
         (is_headless && has("externalIPs"), "spec.externalIPs is ignored for headless services"),
         (
             is_headless && spec["sessionAffinity"] != NONE,
@@ -35,4 +41,13 @@ pub(super) fn of(service: &Value) -> Vec<String> {
         ["spec.clusterIPs.*", "spec.externalIPs.*", "spec.loadBalancerIP", "spec.loadBalancerSourceRanges.*"];
     let found = table.into_iter().filter(|(applies, _)| *applies).map(|(_, warning)| warning.to_owned());
     found.chain(crate::strategy::warnings::of_addresses(service, &addresses)).collect()
+}
+
+/// Whether an IPv4 address has leading zeros or is mapped into IPv6.
+fn is_non_standard(address: &str) -> bool {
+    if let Ok(ip) = address.parse::<IpAddr>() {
+        return ip != ip.to_canonical();
+    }
+    let octets = address.trim_start_matches("::ffff:").split('.');
+    octets.map(|octet| octet.parse::<u8>().is_ok()).eq([true; 4])
 }
