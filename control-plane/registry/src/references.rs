@@ -138,7 +138,9 @@ fn needed_by_volume(volume: &Value) -> Option<String> {
         "projected" => items(source, "sources").find_map(|of| {
             let kinds = of.as_object()?.iter().filter(|(_, source)| !source.is_null());
             let mut needing = kinds.filter(|(kind, _)| *kind != "downwardAPI");
-            needing.next().map(|(kind, _)| format!("{kind} (via projected volumes)"))
+            let unknown = of["downwardAPI"].is_null().then_some("unknown sources");
+            let kind = needing.next().map(|(kind, _)| kind.as_str()).or(unknown)?;
+            Some(format!("{kind} (via projected volumes)"))
         }),
         kind if LOCAL_VOLUMES.contains(&kind) => None,
         kind => Some(format!("{kind} volumes")),
@@ -222,6 +224,10 @@ mod tests {
                 None,
             ),
             (json!({"volumes": [{"name": "v", "projected": {"sources": [{"downwardAPI": {}}]}}]}), None),
+            (
+                json!({"volumes": [{"name": "v", "projected": {"sources": [{}]}}]}),
+                Some("unknown sources (via projected volumes)"),
+            ),
             (json!({"serviceAccount": "boss"}), Some("serviceaccounts")),
             (json!({"volumes": [{"name": "v", "csi": {"driver": "x"}}]}), Some("csi volumes")),
             (json!({"volumes": [{"name": "v", "invention": {}}]}), Some("invention volumes")),
