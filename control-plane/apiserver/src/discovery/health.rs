@@ -22,7 +22,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The names of kube-apiserver's startup checks, which probes may request or exclude. In Kontiki,
 /// these checks pass once the RBAC policy and the CustomResourceDefinitions are loaded.
-const START_CHECKS: [&str; 22] = [
+const START_CHECKS: [&str; 27] = [
     "poststarthook/aggregator-reload-proxy-client-cert",
     "poststarthook/apiservice-discovery-controller",
     "poststarthook/apiservice-openapiv3-controller",
@@ -45,6 +45,11 @@ const START_CHECKS: [&str; 22] = [
     "poststarthook/kube-apiserver-autoregistration",
     "autoregister-completion",
     "poststarthook/apiservice-openapi-controller",
+    "poststarthook/priority-and-fairness-config-consumer",
+    "poststarthook/priority-and-fairness-config-producer",
+    "poststarthook/priority-and-fairness-filter",
+    "poststarthook/storage-object-count-tracker-hook",
+    "poststarthook/peer-endpoint-reconciler-controller",
 ];
 
 /// The startup checks that also wait until the default objects exist.

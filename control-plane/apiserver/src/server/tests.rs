@@ -193,5 +193,6 @@ async fn a_server_is_alive_but_not_ready_until_the_default_objects_exist() {
             assert_eq!(get(&server, path).await.0, expected, "{path}");
         }
         assert_eq!(get(&server, "/livez?verbose").await.0, 200);
+        assert_eq!(get(&server, "/livez/poststarthook/priority-and-fairness-filter").await.0, 200);
     }
 }
