@@ -242,11 +242,11 @@ async fn refresh_discovery(aggregator: &Aggregator, one: &Registered) -> Result<
     let deadline = tokio::time::Instant::now() + limits::AVAILABILITY_TIMEOUT;
     let outcome = fetch_discovery(aggregator, &one.backend, &format!("/apis/{group}/{version}")).await;
     let list = outcome.as_ref().ok().and_then(Option::as_ref);
-    let mut resources = list.and_then(|list| discovery::from_resource_list(list, group, version));
-    // A server may publish its resources only through aggregated discovery.
-    if resources.is_none() && matches!(outcome, Ok(_) | Err((FAILED_CHECK, _))) {
+    let mut resources = list.and_then(discovery::from_resource_list);
+    // A server's aggregated discovery takes precedence, and may be all that it publishes.
+    if matches!(outcome, Ok(_) | Err((FAILED_CHECK, _))) {
         let aggregated = discovery::fetch_aggregated(aggregator, &one.backend, group, version);
-        resources = tokio::time::timeout_at(deadline, aggregated).await.ok().flatten();
+        resources = tokio::time::timeout_at(deadline, aggregated).await.ok().flatten().or(resources);
     }
     let is_available = outcome.is_ok();
     let openapi_v3 =

@@ -78,32 +78,33 @@ fn from_group_list(list: &Value, group: &str, version: &str) -> Option<Vec<Value
 
 /// Converts an `APIResourceList` to aggregated discovery entries. Returns `None` for any other document, so
 /// that it is not mistaken for an empty group.
-pub(super) fn from_resource_list(list: &Value, group: &str, version: &str) -> Option<Vec<Value>> {
+pub(super) fn from_resource_list(list: &Value) -> Option<Vec<Value>> {
     let listed = match &list["resources"] {
         Value::Array(listed) => listed.as_slice(),
         Value::Null if list["kind"] == "APIResourceList" => &[],
         _ => return None,
     };
     let mut entries = BTreeMap::new();
-    for resource in listed {
-        let own = |field: &str, default: &str| resource[field].as_str().unwrap_or(default).to_owned();
-        let kind = json!({"group": own("group", group), "version": own("version", version), "kind": resource["kind"]});
+    for (position, resource) in listed.iter().enumerate() {
+        let own = |field: &str| resource[field].as_str().unwrap_or_default().to_owned();
+        let kind = json!({"group": own("group"), "version": own("version"), "kind": resource["kind"]});
         let name = resource["name"].as_str()?;
         let (parent, subresource) = name.split_once('/').unwrap_or((name, ""));
         // The custom metrics API lists `pods/NAME` but not `pods`. Clients skip a parent whose kind is empty.
-        let entry = entries.entry(parent).or_insert_with(|| {
-            json!({
+        let (_, entry) = entries.entry(parent).or_insert_with(|| {
+            let entry = json!({
                 "resource": parent,
                 "responseKind": {"group": "", "version": "", "kind": ""},
                 "scope": if resource["namespaced"] == true { "Namespaced" } else { "Cluster" },
                 "singularResource": "",
                 "verbs": [],
                 "subresources": [],
-            })
+            });
+            (position, entry)
         });
         if subresource.is_empty() {
             entry["responseKind"] = kind;
-            entry["singularResource"] = own("singularName", "").into();
+            entry["singularResource"] = own("singularName").into();
             for field in ["verbs", "shortNames", "categories"] {
                 if resource[field].is_array() {
                     entry[field] = resource[field].clone();
@@ -113,5 +114,18 @@ pub(super) fn from_resource_list(list: &Value, group: &str, version: &str) -> Op
             all.push(json!({"subresource": subresource, "responseKind": kind, "verbs": resource["verbs"]}));
         }
     }
-    Some(entries.into_values().collect())
+    let by_position: BTreeMap<usize, Value> = entries.into_values().collect();
+    Some(by_position.into_values().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_resource_list_keeps_its_order_and_gains_no_group_version() {
+        let list = json!({"resources": [{"name": "b", "kind": "B"}, {"name": "a", "kind": "A"}]});
+        let entries = from_resource_list(&list).unwrap();
+        assert_eq!(entries[0]["responseKind"], json!({"group": "", "version": "", "kind": "B"}));
+    }
 }

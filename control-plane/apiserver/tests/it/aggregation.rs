@@ -56,10 +56,12 @@ async fn echo_request(mut request: Request<Incoming>, connection: usize) -> http
     let published = match path.as_str() {
         "/apis/behind.io/v1" => json!({"resources": [{"name": "things", "kind": "Thing", "verbs": ["get"]},
             {"name": "workers/load", "kind": "Load", "verbs": ["get"]}]}),
+        "/apis/behind.io/v4" => json!({"resources": []}),
         "/apis/behind.io/v3" => json!({"resources": [], "padding": "x".repeat(5 << 20)}),
         "/apis" if echoed["headers"]["accept"].to_string().contains("APIGroupDiscoveryList") => {
-            let version = json!({"version": "v2", "resources": [{"resource": "jobs", "verbs": ["get"]}]});
-            json!({"items": [{"metadata": {"name": "behind.io"}, "versions": [version]}]})
+            let version =
+                |name: &str| json!({"version": name, "resources": [{"resource": "jobs", "verbs": ["get"]}]});
+            json!({"items": [{"metadata": {"name": "behind.io"}, "versions": [version("v2"), version("v4")]}]})
         }
         "/openapi/v3" => {
             let url = json!({"serverRelativeURL": "/openapi/v3/apis/behind.io/v1?hash=ABC"});
@@ -281,18 +283,27 @@ async fn a_group_is_in_discovery_and_in_openapi_as_soon_as_it_is_available() {
 
 #[tokio::test]
 async fn an_extension_server_may_publish_only_aggregated_discovery() {
+    assert_aggregated_discovery_is_used("v2").await;
+}
+
+#[tokio::test]
+async fn aggregated_discovery_takes_precedence_over_a_resource_list() {
+    assert_aggregated_discovery_is_used("v4").await;
+}
+
+async fn assert_aggregated_discovery_is_used(version: &str) {
     let cluster = Cluster::start().await;
     behind(&cluster).await;
     let mut admin = cluster.admin().await;
     let mut second = admin.get(&format!("{SERVICES}/v1.behind.io")).await.json();
-    second["metadata"] = json!({"name": "v2.behind.io"});
-    second["spec"]["version"] = "v2".into();
+    second["metadata"] = json!({"name": format!("{version}.behind.io")});
+    second["spec"]["version"] = version.into();
     admin.create(SERVICES, &second).await;
     let mut admin =
         admin.with("accept", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList");
     let resources = json!([{"resource": "jobs", "responseKind": {}, "verbs": ["get"]}]);
-    let expected = json!({"version": "v2", "resources": resources, "freshness": "Current"});
-    wait_for("the resources of v2", async || {
+    let expected = json!({"version": version, "resources": resources, "freshness": "Current"});
+    wait_for("the resources of the version", async || {
         let groups = admin.get("/apis").await.json();
         groups["items"].as_array().unwrap().iter().any(|group| group["versions"][0] == expected)
     })
