@@ -3,7 +3,7 @@
 //! Probes extension servers, sets the `Available` condition of their APIServices, and caches their discovery
 //! documents (kube-aggregator `pkg/controllers/status`).
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{Status, objects::Target};
 use futures::{FutureExt as _, StreamExt as _, future, stream};
@@ -40,6 +40,7 @@ pub(super) fn own_identity() -> Identity {
 pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown: CancellationToken) {
     let work = async {
         let (mut issued_at, mut published) = (jiff::Timestamp::now(), String::new());
+        let mut previous = None;
         loop {
             let trusted = client_ca.read().unwrap_or_else(|_| published.clone());
             // Measure the certificate's age with the wall clock, because its validity period is in wall-clock
@@ -67,7 +68,7 @@ pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown
                 (aggregator.registry.catalog(), Backends::read(&aggregator.registry).await);
             restore(&aggregator).await;
             let all_available = probe_all(&aggregator, &mut seen).await;
-            let period = if all_available { limits::AVAILABILITY_PERIOD } else { limits::AVAILABILITY_RETRY };
+            let period = next_period(all_available, previous);
             // Wake up early after a change, because a client that has just registered or started an extension
             // server is waiting for the `Available` condition.
             let changed = async {
@@ -79,10 +80,20 @@ pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown
                     tokio::time::sleep(limits::AVAILABILITY_POLL).await;
                 }
             };
-            let _elapsed = tokio::time::timeout(period, changed).await;
+            let has_elapsed = tokio::time::timeout(period, changed).await.is_err();
+            previous = (has_elapsed && !all_available).then_some(period);
         }
     };
     shutdown.run_until_cancelled(work).await;
+}
+
+/// Returns the delay before the next check. `previous` is the last retry delay, unless a success or a change has
+/// reset the backoff.
+fn next_period(all_available: bool, previous: Option<Duration>) -> Duration {
+    if all_available {
+        return limits::AVAILABILITY_PERIOD;
+    }
+    previous.map_or(limits::AVAILABILITY_RETRY_MIN, |previous| (previous * 2).min(limits::AVAILABILITY_RETRY))
 }
 
 /// Maintains the local APIServices. Uninstalling an extension server that overrode a built-in group deletes the
@@ -350,4 +361,16 @@ async fn set_condition(
     );
     let written: Value = api::json::from_slice(&written.ok()?.json).ok()?;
     Some((name, api::meta::resource_version(&written).parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_check_is_retried_with_backoff() {
+        for (previous_ms, expected_ms) in [(None, 500), (Some(500), 1000), (Some(4000), 5000)] {
+            assert_eq!(next_period(false, previous_ms.map(Duration::from_millis)).as_millis(), expected_ms);
+        }
+    }
 }
