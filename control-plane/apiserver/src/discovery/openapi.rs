@@ -158,6 +158,9 @@ fn is_local(context: &Context, path: &str) -> bool {
     aggregation::extension_server(&context.registry, &format!("/{path}")).is_none()
 }
 
+/// The `Cache-Control` value of a document that is requested by its current hash.
+const CACHE_FOREVER: &str = "public, immutable";
+
 /// Serves `/openapi/v3/api/v1` and `/openapi/v3/apis/<group>/<version>`. If the request includes the hash,
 /// the response may be cached forever.
 pub async fn v3(handler: &Handler, context: &Context, group: &str, version: &str) -> Reply {
@@ -167,7 +170,13 @@ pub async fn v3(handler: &Handler, context: &Context, group: &str, version: &str
         aggregation::catch_up(&handler.aggregator).await;
         let document = aggregation::openapi::v3_document(&handler.aggregator, group, version).await?;
         let tag = openapi::v3::hash(&document);
-        return Ok(respond_with_etag(context, reply::JSON, document, &tag));
+        let mut response = respond_with_etag(context, reply::JSON, document, &tag);
+        let requested = context.query.get("hash").filter(|hash| !hash.is_empty());
+        let index = aggregation::openapi::v3_index(&handler.aggregator);
+        if index.iter().any(|(listed, hash)| *listed == path && requested == Some(hash.as_str())) {
+            response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static(CACHE_FOREVER));
+        }
+        return Ok(response);
     };
     let requested = context.query.get("hash");
     if let Some(stale) = requested.filter(|h| h != hash && !h.is_empty()) {
@@ -184,8 +193,7 @@ pub async fn v3(handler: &Handler, context: &Context, group: &str, version: &str
     let (document, _) = blocking(move || (group_document(&catalog, &group, &version), turn)).await?;
     let mut response = respond_with_etag(context, reply::JSON, document, hash);
     if requested.is_some() {
-        let forever = HeaderValue::from_static("public, immutable");
-        response.headers_mut().insert(header::CACHE_CONTROL, forever);
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static(CACHE_FOREVER));
     }
     Ok(response)
 }

@@ -274,6 +274,8 @@ async fn a_group_is_in_discovery_and_in_openapi_as_soon_as_it_is_available() {
     assert!(url("apis/apps/v1").contains("apps") && url("apis/other.io/v1").is_empty(), "{index}");
     let document = admin.get(url("apis/behind.io/v1")).await.json();
     assert!(document["components"]["schemas"]["io.behind.Thing"].is_object(), "{document}");
+    let response = cluster.admin().await.open(Method::GET, url("apis/behind.io/v1"), "", "").await;
+    assert_eq!(response.headers()["cache-control"], "public, immutable");
     let merged = admin.get("/openapi/v2").await.json();
     assert!(merged["definitions"]["io.behind.Thing"].is_object() && merged["paths"][THINGS].is_object());
     assert!(merged["definitions"]["io.k8s.api.core.v1.Pod"].is_object());
