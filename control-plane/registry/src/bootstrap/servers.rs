@@ -7,8 +7,8 @@ use api::{Reason, Status, objects::Target};
 use async_recursion::async_recursion as boxed;
 use serde_json::{Value, json};
 
-use super::{create_missing, target_of, unless_refused, write_options};
-use crate::{Apis, Caller, Registry, tree::set};
+use super::{create_missing, replace, target_of, unless_refused, write_options};
+use crate::{Apis, Caller, PatchBody, Registry, tree::set};
 
 const NAME: &str = "kubernetes";
 const NAMESPACE: &str = "default";
@@ -136,10 +136,25 @@ fn legacy_endpoints(addresses: &[IpAddr], port: u16) -> Value {
         "subsets": subsets})
 }
 
+/// Writes the Endpoints or the EndpointSlice. The Endpoints keep the labels and annotations that users added.
 async fn put(registry: &Registry, object: Value) -> Result<(), Status> {
     let target: Target = target_of(registry, &object)?;
-    match registry.update(&Caller::server(), &target, object.clone(), &write_options()).await {
+    let (server, options) = (Caller::server(), write_options());
+    let written = if object["kind"] == "Endpoints" {
+        registry.patch(&server, &target, PatchBody::Merge(object.clone()), &options).await
+    } else {
+        registry.update(&server, &target, object.clone(), &options).await
+    };
+    match written {
         Err(status) if status.is(Reason::NotFound) => create_missing(registry, object).await,
+        Err(status) if status.is(Reason::Invalid) => {
+            // The address type of a slice is immutable.
+            let stored: Value = api::json::from_slice(&registry.get(&target, "").await?).unwrap_or_default();
+            if stored["addressType"] == object["addressType"] {
+                return Err(status);
+            }
+            replace(registry, &target, &stored, object).await
+        }
         Err(status) => Err(status),
         Ok(_) => Ok(()),
     }

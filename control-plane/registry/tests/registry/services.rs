@@ -466,6 +466,29 @@ async fn deleted_system_objects_are_restored() {
 }
 
 #[tokio::test]
+async fn publishing_servers_keeps_labels_and_replaces_a_slice_of_another_family() {
+    let world = world().await;
+    registry::bootstrap::ensure(&world.registry).await.unwrap();
+    let target = |group: &str, plural: &str| {
+        api::objects::Target::new(
+            api::GroupVersionResource::new(group, "v1", plural),
+            "default",
+            "kubernetes",
+        )
+    };
+    let (endpoints, slice) = (target("", "endpoints"), target("discovery.k8s.io", "endpointslices"));
+    registry::bootstrap::publish_servers(&world.registry, &["[2001:db8::1]:6443".parse().unwrap()])
+        .await
+        .unwrap();
+    world.merge(&endpoints, json!({"metadata": {"labels": {"a": "b"}}})).await.unwrap();
+    registry::bootstrap::publish_servers(&world.registry, &["192.0.2.1:6443".parse().unwrap()])
+        .await
+        .unwrap();
+    assert_eq!(world.read(&endpoints).await.unwrap()["metadata"]["labels"]["a"], "b");
+    assert_eq!(world.read(&slice).await.unwrap()["addressType"], "IPv4");
+}
+
+#[tokio::test]
 async fn the_default_service_cidr_gains_only_a_second_family() {
     let (v4, v6, other) = ("10.9.0.0/24", "fd00::/112", "10.8.0.0/24");
     for (stored, expected) in [(v4, json!([v4, v6])), (other, json!([other]))] {
