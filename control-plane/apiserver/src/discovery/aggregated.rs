@@ -1,7 +1,6 @@
 //! Aggregated discovery: all groups and resources in one `APIGroupDiscoveryList`, with an ETag for client
 //! caching.
 
-use api::GroupVersionKind;
 use registry::{Catalog, Resource};
 use serde::Serialize;
 use serde_json::Value;
@@ -174,14 +173,18 @@ fn of_version<'a>(
     Version { version, resources: Resources::Own(resources), freshness: "Current" }
 }
 
-fn kind(kind: &GroupVersionKind) -> Kind<'_> {
-    Kind { group: &kind.group, version: &kind.version, kind: &kind.kind }
+/// Returns a `responseKind`. A built-in resource omits its own group and version.
+fn kind<'a>(row: &Resource, group: &'a str, version: &'a str, kind: &'a str) -> Kind<'a> {
+    if !row.is_custom() && row.group == group && row.version == version {
+        return Kind { group: "", version: "", kind };
+    }
+    Kind { group, version, kind }
 }
 
 fn of_resource(row: &Resource) -> ResourceDiscovery<'_> {
     ResourceDiscovery {
         resource: &row.plural,
-        response_kind: Kind { group: &row.group, version: &row.version, kind: &row.kind },
+        response_kind: kind(row, &row.group, &row.version, &row.kind),
         scope: if row.namespaced { "Namespaced" } else { "Cluster" },
         singular_resource: &row.singular,
         verbs: row.listed_verbs(),
@@ -192,7 +195,7 @@ fn of_resource(row: &Resource) -> ResourceDiscovery<'_> {
             .iter()
             .map(|sub| Subresource {
                 subresource: &sub.name,
-                response_kind: kind(&sub.kind),
+                response_kind: kind(row, &sub.kind.group, &sub.kind.version, &sub.kind.kind),
                 verbs: &sub.verbs,
             })
             .collect(),

@@ -261,6 +261,8 @@ async fn a_group_is_in_discovery_and_in_openapi_as_soon_as_it_is_available() {
         (&version["freshness"], &version["resources"][0]["resource"]),
         (&json!("Current"), &json!("things"))
     );
+    let built_in = &groups["items"][0]["versions"][0]["resources"][0]["responseKind"];
+    assert_eq!([&built_in["group"], &built_in["version"]], ["", ""]);
     let implied = &version["resources"][1];
     assert_eq!(
         [&implied["resource"], &implied["responseKind"]["kind"], &implied["subresources"][0]["subresource"]],
