@@ -193,9 +193,6 @@ impl Strategy for ApiService {
         if object.pointer("/spec/service").is_some_and(Value::is_object) {
             set_default(object, &["spec", "service", "port"], 443);
         }
-        for condition in items_mut(object, "/status/conditions") {
-            set_default(condition, &["status"], "Unknown");
-        }
     }
 
     fn prepare_create(&self, context: Context<'_>, object: &mut Value) {

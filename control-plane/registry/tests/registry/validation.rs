@@ -187,3 +187,15 @@ async fn a_tls_secret_gets_a_warning_unless_its_key_matches() {
         assert!(is_expected(&world.create_with("secrets", secret, &World::strict()).await, expected));
     }
 }
+
+#[tokio::test]
+async fn a_condition_of_an_api_service_needs_a_status() {
+    let world = world().await;
+    let resource = GroupVersionResource::new("apiregistration.k8s.io", "v1", "apiservices");
+    let spec = json!({"group": "a.io", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1});
+    let object = json!({"metadata": {"name": "v1.a.io"}, "spec": spec});
+    world.create_at(&Target::new(resource.clone(), "", ""), object).await.unwrap();
+    let status = Target::new(resource, "", "v1.a.io").subresource("status");
+    let patch = json!({"status": {"conditions": [{"type": "A"}]}});
+    assert_eq!(world.merge(&status, patch).await.unwrap_err().code, 422);
+}
