@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 pub use servers::{publish_api, publish_dns, publish_servers, restore_servers};
 
-use crate::{Apis, Caller, ListOptions, Registry, WriteOptions, limits};
+use crate::{Apis, Caller, ListOptions, PatchBody, Registry, WriteOptions, limits};
 
 fn write_options() -> WriteOptions {
     WriteOptions { field_manager: "kontiki".into(), ..WriteOptions::default() }
@@ -58,11 +58,26 @@ pub async fn ensure(registry: &Registry) -> Result<(), Status> {
 pub async fn restore(registry: &Registry) -> Result<(), Status> {
     let mut all = objects::all(registry.options());
     all.retain(|object| object["kind"] == "Namespace" || object["kind"] == "ServiceCIDR");
-    all.push(objects::token_tracking(&crate::clock::now()));
     for object in all {
         servers::create_absent(registry, object).await?;
     }
-    Ok(())
+    restore_token_tracking(registry).await
+}
+
+/// Creates the token tracking ConfigMap, or resets a `since` that is not a date.
+async fn restore_token_tracking(registry: &Registry) -> Result<(), Status> {
+    let wanted = objects::token_tracking(&crate::clock::now());
+    let target = target_of(registry, &wanted)?;
+    let stored: Value = match registry.get(&target, "").await {
+        Err(status) if status.is(Reason::NotFound) => return servers::create_absent(registry, wanted).await,
+        found => api::json::from_slice(&found?).unwrap_or_default(),
+    };
+    if stored["data"]["since"].as_str().is_some_and(|since| since.parse::<jiff::civil::Date>().is_ok()) {
+        return Ok(());
+    }
+    let written =
+        registry.patch(&Caller::server(), &target, PatchBody::Merge(wanted), &write_options()).await;
+    unless_refused(&target.name, written.map(drop))
 }
 
 /// Extends the default ServiceCIDR of a single-stack cluster that was restarted as dual stack.

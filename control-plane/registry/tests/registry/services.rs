@@ -462,6 +462,11 @@ async fn deleted_system_objects_are_restored() {
         registry.delete(&admin, &target, json!({}), &options).await.unwrap();
         restore().await;
         assert!(registry.get(&target, "").await.is_ok(), "{plural}");
+        if plural == "configmaps" {
+            world.merge(&target, json!({"data": {"since": "never"}})).await.unwrap();
+            restore().await;
+            assert_ne!(world.read(&target).await.unwrap()["data"]["since"], "never");
+        }
     }
 }
 
