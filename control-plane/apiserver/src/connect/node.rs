@@ -219,7 +219,8 @@ fn address(node: &Value) -> Option<Address> {
         let found = addresses.iter().find(|a| a.get("type").and_then(Value::as_str) == Some(kind))?;
         found.get("address")?.as_str()?.parse().ok()
     };
-    let port = node.pointer("/status/daemonEndpoints/kubeletEndpoint/Port")?.as_u64()?;
+    let port =
+        node.pointer("/status/daemonEndpoints/kubeletEndpoint/Port")?.as_u64().filter(|port| *port > 0)?;
     Some(Address {
         node: api::meta::name(node).to_owned(),
         ip: of("InternalIP").or_else(|| of("ExternalIP"))?,
@@ -257,6 +258,9 @@ mod tests {
             Some(Address { node: String::new(), ip: [10, 0, 0, 5].into(), port: 10250 })
         );
         assert_eq!(address(&json!({"status": {}})), None);
+        let mut unreported = node;
+        unreported["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"] = 0.into();
+        assert_eq!(address(&unreported), None);
     }
 
     #[tokio::test]

@@ -99,7 +99,10 @@ impl<'a> Candidate<'a> {
         Some(Self {
             name: refs::name(node),
             is_ready: client::nodes::is_ready(node),
-            agent: SocketAddr::new(address.address.parse().ok()?, port.try_into().ok()?),
+            agent: SocketAddr::new(
+                address.address.parse().ok()?,
+                u16::try_from(port).ok().filter(|port| *port > 0)?,
+            ),
         })
     }
 }
