@@ -49,6 +49,9 @@ table! {
     CLUSTER_CA = row("cluster-ca", CONFIG_MAP, SYSTEM, "kontiki-cluster-ca", &[]);
     /// The CAs that aggregated API servers use to authenticate requests.
     EXTENSION_CA = row("extension-ca", CONFIG_MAP, SYSTEM, "extension-apiserver-authentication", &[]);
+    /// The date since which the use of legacy tokens has been recorded. Cleaners trust it to delete unused ones.
+    TOKEN_TRACKING =
+        row("token-tracking", CONFIG_MAP, SYSTEM, "kube-apiserver-legacy-service-account-token-tracking", &[]);
     /// The revoked client certificates.
     REVOCATIONS = row("revocations", CONFIG_MAP, revocation::NAMESPACE, revocation::NAME, &[]);
     /// ConfigMaps that record which nodes have left the cluster. Some add-ons create a ConfigMap in every
