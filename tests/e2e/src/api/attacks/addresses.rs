@@ -42,8 +42,8 @@ pub fn the_server_never_proxies_to_itself(cluster: &Cluster) -> anyhow::Result<(
         &admin,
         &[
             ("a pod that says it is this machine", forge, Body::Patch("merge", status), 200),
-            ("to be led there", proxy(""), Body::None, 403),
-            ("the same with TLS", proxy("https:"), Body::None, 403),
+            ("to be led there", proxy(""), Body::None, 400),
+            ("the same with TLS", proxy("https:"), Body::None, 400),
         ],
     )?;
     cluster.kubectl(&["-n", "loops", "delete", "pod", "lost", "--force", "--grace-period=0"]).map(drop)
