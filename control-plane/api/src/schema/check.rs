@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use super::limits::REPORTED_FIELDS_MAX;
 use super::path::Path;
-use super::scalar::{base64, int_or_string, integer, json_kind, quantity, time};
+use super::scalar::{base64, drop_zero_fractions, int_or_string, integer, json_kind, quantity, time};
 use super::shape::{Field, NullElement, Shape};
 use super::table::{Table, TypeId};
 use super::union::{JSON_SCHEMA, Union};
@@ -53,8 +53,8 @@ pub fn strict_error(unknown: &[Unknown], earlier: &[String]) -> Option<String> {
 /// Type-checks `value` against `ty` and converts it to canonical form. Returns up to `REPORTED_FIELDS_MAX`
 /// unknown fields. If `prune` is set, unknown fields are also removed.
 ///
-/// For custom resources only metadata is checked and changed; the rest is left to a
-/// [`Validator`](super::Validator).
+/// For custom resources only metadata is checked; the rest is left to a [`Validator`](super::Validator).
+/// Their whole floats become integers.
 pub fn check(table: &Table, ty: TypeId, value: &mut Value, prune: bool) -> Result<Vec<Unknown>, TypeError> {
     walk(Walk { table, prune, keep_zeros: false, unknown: Vec::new() }, ty, value)
 }
@@ -78,6 +78,9 @@ pub fn check_custom_bounds(value: &Value) -> Result<(), TypeError> {
 fn walk(mut walk: Walk<'_>, ty: TypeId, value: &mut Value) -> Result<Vec<Unknown>, TypeError> {
     let table = walk.table;
     super::bounds::check(value, table.is_custom()).map_err(message)?;
+    if table.is_custom() {
+        drop_zero_fractions(value);
+    }
     let place = FieldLocation { path: Path::Root, object: "", field: None, native: !table.is_custom() };
     walk.value(ty, value, &place)?;
     if table.is_custom() {

@@ -202,7 +202,7 @@ impl SchemaError {
     }
 }
 
-/// Returns a default without the unknown metadata fields of the resources that it embeds.
+/// Returns a canonical default, without the unknown metadata fields of the resources that it embeds.
 fn pruned(schema: &Value, default: &Value) -> Value {
     match default {
         Value::Array(items) => items.iter().map(|item| pruned(&schema["items"], item)).collect(),
@@ -217,7 +217,11 @@ fn pruned(schema: &Value, default: &Value) -> Value {
             };
             fields.iter().map(field).collect()
         }
-        _ => default.clone(),
+        _ => {
+            let mut scalar = default.clone();
+            super::scalar::drop_zero_fractions(&mut scalar);
+            scalar
+        }
     }
 }
 

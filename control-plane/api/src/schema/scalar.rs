@@ -24,6 +24,26 @@ pub(super) fn integer(value: &Value, bits: u8) -> Result<(), String> {
     if fits { Ok(()) } else { Err(format!("number {number}")) }
 }
 
+/// Replaces floats such as `3.0` with integers, as Go's encoder does. A Go client cannot decode `3.0` into an
+/// integer field, and fails the whole list that contains it.
+pub(super) fn drop_zero_fractions(value: &mut Value) {
+    match value {
+        Value::Array(items) => items.iter_mut().for_each(drop_zero_fractions),
+        Value::Object(fields) => fields.values_mut().for_each(drop_zero_fractions),
+        Value::Number(number) => {
+            if let Some(whole) = number.as_f64().filter(|float| !number.is_i64() && is_whole(*float)) {
+                *number = serde_json::Number::from(whole as i64);
+            }
+        }
+        Value::Null | Value::Bool(_) | Value::String(_) => {}
+    }
+}
+
+/// Whether a float is an integer that it represents exactly.
+pub(super) fn is_whole(number: f64) -> bool {
+    number.fract() == 0.0 && number.abs() < 2_f64.powi(53)
+}
+
 /// Canonicalizes a quantity, or returns a complete error message.
 pub(super) fn quantity(value: &mut Value) -> Result<(), String> {
     let text = match &*value {

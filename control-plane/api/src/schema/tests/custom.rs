@@ -64,6 +64,18 @@ fn unknown_fields_are_pruned_and_defaults_set() {
 }
 
 #[test]
+fn whole_floats_become_integers() {
+    let gvk = GroupVersionKind::new("example.com", "v1", "Boat");
+    let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true, "properties": {
+        "given": {"type": "integer"}, "unset": {"type": "integer", "default": 2.0}}});
+    let table = Table::custom(&gvk, &schema).unwrap();
+    let (ty, mut boat) = (table.kind(&gvk).unwrap(), json!({"given": 3.0, "open": [-1.0, 1.5, 1e30]}));
+    check(&table, ty, &mut boat, true).unwrap();
+    apply_defaults(&table, ty, &mut boat);
+    assert_eq!(boat, json!({"given": 3, "unset": 2, "open": [-1, 1.5, 1e30]}));
+}
+
+#[test]
 fn metadata_uses_the_standard_schema() {
     let (table, ty) = table();
     let mut boat = json!({"metadata": {"labels": 5}});

@@ -17,6 +17,7 @@ use serde_json::Value;
 use super::{
     limits::CAUSES_MAX,
     path::{Path, reported_key},
+    scalar::is_whole,
     shape::ListKind,
 };
 use crate::status::{Cause, CauseType};
@@ -409,11 +410,6 @@ fn is_multiple(value: &Value, of: f64) -> bool {
             (times - times.round()).abs() <= 1e-9 * times.round().abs()
         }),
     }
-}
-
-/// Whether a float is an integer that it represents exactly.
-fn is_whole(number: f64) -> bool {
-    number.fract() == 0.0 && number.abs() < 2_f64.powi(53)
 }
 
 fn items(node: &Node, list: &[Value], old: Option<&Value>, path: &Path<'_>, found: &mut Findings) {
