@@ -51,14 +51,15 @@ struct Header {
     kid: Option<String>,
 }
 
-/// The cached public keys of an issuer.
+/// The cached public keys of an issuer. Clones share the cache.
+#[derive(Clone)]
 pub struct Keys {
     issuer: String,
     discovery: String,
     http: Client,
-    known: ArcSwapOption<Vec<Key>>,
+    known: Arc<ArcSwapOption<Vec<Key>>>,
     /// The time of the last fetch. Locked during a fetch, so that concurrent requests share it.
-    last_fetch: Mutex<Option<Instant>>,
+    last_fetch: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Keys {
@@ -72,8 +73,8 @@ impl Keys {
             issuer: issuer.url.clone(),
             discovery: issuer.discovery_url.clone().unwrap_or_else(|| discovery_url(&issuer.url)),
             http: proxy.configure(Client::builder(Arc::new(trust.anonymous()))).https_only().build(),
-            known: ArcSwapOption::empty(),
-            last_fetch: Mutex::default(),
+            known: Arc::default(),
+            last_fetch: Arc::default(),
         })
     }
 
@@ -83,8 +84,8 @@ impl Keys {
             issuer: url.to_owned(),
             discovery: discovery_url(url),
             http: self.http.clone(),
-            known: ArcSwapOption::empty(),
-            last_fetch: Mutex::default(),
+            known: Arc::default(),
+            last_fetch: Arc::default(),
         }
     }
 
@@ -119,7 +120,7 @@ impl Keys {
         check(&keys, token, &header).ok_or_else(|| failed(&"failed to verify id token signature"))
     }
 
-    /// Fetches the keys before their first use.
+    /// Fetches and caches the keys.
     pub(super) async fn load(&self) -> Result<(), String> {
         let keys = self.fetch().await?;
         self.known.store(Some(Arc::new(keys)));
@@ -128,23 +129,28 @@ impl Keys {
 
     /// Fetches the keys, unless they have changed since `known` or the last fetch was too recent.
     async fn refresh(&self, known: Option<&Arc<Vec<Key>>>) -> Result<Arc<Vec<Key>>, String> {
-        let mut last_fetch = self.last_fetch.lock().await;
+        let mut last_fetch = Arc::clone(&self.last_fetch).lock_owned().await;
         let now = self.known.load_full();
         let is_new = match (&now, known) {
             (Some(now), Some(known)) => !Arc::ptr_eq(now, known),
             (now, _) => now.is_some(),
         };
         let is_recent = last_fetch.is_some_and(|at| at.elapsed() < limits::ISSUER_KEYS_PAUSE);
-        if is_new || is_recent {
-            return now.ok_or_else(|| "the issuer's keys are not available".into());
+        if !is_new && !is_recent {
+            *last_fetch = Some(Instant::now());
+            // The fetch outlives a canceled request, which could otherwise use up every attempt.
+            let keys = self.clone();
+            let loading = tasks::run_to_completion("issuer keys", async move {
+                let outcome = keys.load().await;
+                if let Err(why) = &outcome {
+                    tracing::warn!(issuer = keys.issuer, %why, "failed to fetch the JWKS of a JWT issuer");
+                }
+                drop(last_fetch);
+                outcome
+            });
+            loading.await.map_err(|why| why.to_string())?.map_err(|why| format!("fetching keys {why}"))?;
         }
-        *last_fetch = Some(Instant::now());
-        let keys = self.fetch().await.inspect_err(
-            |why| tracing::warn!(issuer = self.issuer, %why, "failed to fetch the JWKS of a JWT issuer"),
-        );
-        let keys = Arc::new(keys.map_err(|why| format!("fetching keys {why}"))?);
-        self.known.store(Some(Arc::clone(&keys)));
-        Ok(keys)
+        self.known.load_full().ok_or_else(|| "the issuer's keys are not available".into())
     }
 
     async fn fetch(&self) -> Result<Vec<Key>, String> {

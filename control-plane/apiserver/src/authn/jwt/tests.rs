@@ -164,6 +164,15 @@ async fn a_new_key_is_fetched_and_a_foreign_one_refused() {
 }
 
 #[tokio::test]
+async fn a_canceled_request_does_not_cancel_the_key_fetch() {
+    let provider = Provider::start().await;
+    let (issuers, token) = (provider.trusted(json!({})), provider.token(json!({})));
+    assert!(futures::FutureExt::now_or_never(issuers.authenticate(&token)).is_none());
+    assert!(issuers.authenticate(&token).await.unwrap().is_ok());
+    assert_eq!(provider.fetches.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test]
 async fn an_issuer_with_the_wrong_ca_has_no_keys() {
     let (provider, other) = (Provider::start().await, Provider::start().await);
     assert!(provider.trusted(json!({})).with_keys().await.is_ok());
