@@ -225,6 +225,7 @@ struct Rotating {
     size: u64,
     /// The file size in bytes that triggers the next rotation.
     full_at: u64,
+    /// Zero disables rotation.
     size_max: u64,
     backups_max: usize,
     age_max: Duration,
@@ -240,7 +241,7 @@ impl Rotating {
             file: None,
             size: 0,
             full_at: 0,
-            size_max: options.log_size_mb_max.max(1) * 1024 * 1024,
+            size_max: options.log_size_mb_max * 1024 * 1024,
             backups_max: options.log_backups_max,
             age_max: Duration::from_secs(options.log_age_days_max * 24 * 3600),
         };
@@ -269,7 +270,7 @@ impl Rotating {
             self.file = None;
             self.reopen()?;
         }
-        if self.size > 0 && self.size + lines.len() as u64 > self.full_at {
+        if self.size_max > 0 && self.size > 0 && self.size + lines.len() as u64 > self.full_at {
             self.rotate(Timestamp::now())?;
         }
         let Some(file) = &mut self.file else { return Ok(()) };
@@ -427,6 +428,17 @@ mod tests {
         assert!(log.is_behind() && log.lost.get() == 0);
         log.backlog.is_refused.store(true, Ordering::Relaxed);
         assert!(!log.is_behind());
+    }
+
+    #[test]
+    fn a_size_limit_of_zero_disables_rotation() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit.log");
+        let mut log = Rotating::open(&path, &Options { log_size_mb_max: 0, ..Options::default() }).unwrap();
+        let lines = vec![b'\n'; 1 << 20];
+        log.write(&lines).unwrap();
+        log.write(&lines).unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().len(), 2 << 20);
     }
 
     fn opened(path: &Path) -> (Log, Counter) {
