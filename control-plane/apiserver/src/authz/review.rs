@@ -198,7 +198,7 @@ impl Selector {
     fn requirements(&self, attributes: &Value) -> Option<(&'static str, Value)> {
         let listed = items(&attributes[self.field], "/requirements");
         let valid: Vec<Value> = listed.filter(|one| (self.term)(one).is_some()).cloned().collect();
-        (!valid.is_empty()).then(|| (self.field, Value::Array(valid)))
+        (!valid.is_empty()).then_some((self.field, Value::Array(valid)))
     }
 
     /// Returns the selector as text, and an evaluation error if parts of it are dropped. Dropping them can
