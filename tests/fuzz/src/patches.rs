@@ -42,7 +42,8 @@ pub fn json_seeds() -> Vec<Vec<u8>> {
     crate::texts(JSON_PATCHES)
 }
 
-/// A merge patch result matches the definition in RFC 7396, except that objects in lists also lose their nulls.
+/// A merge patch result matches the definition in RFC 7396, except that objects in a list also lose their
+/// nulls, unless the list replaces an object. Kubernetes' library does the same.
 pub fn merge(input: &[u8]) {
     let patch = document(input, PATCHES);
     let expected = patch.is_object().then(|| merged(&deployment(), &patch));
@@ -50,7 +51,9 @@ pub fn merge(input: &[u8]) {
 }
 
 fn merged(target: &Value, patch: &Value) -> Value {
-    if let Value::Array(items) = patch {
+    if let Value::Array(items) = patch
+        && !target.is_object()
+    {
         return items.iter().map(|item| merged(&Value::Null, item)).collect();
     }
     let Value::Object(changes) = patch else { return patch.clone() };
