@@ -93,6 +93,11 @@ table! {
         markers: &[Label(identity::SERVER_LEASE, "true")],
         ..row("servers", LEASE, SYSTEM, "kontiki-*", &[])
     };
+    /// The identity Leases, by which Kubernetes tools count and address the API servers.
+    SERVER_IDENTITIES = Row {
+        markers: &[Label("apiserver.kubernetes.io/identity", "kube-apiserver")],
+        ..row("server-identities", LEASE, SYSTEM, "apiserver-*", &[])
+    };
     /// Node heartbeat Leases. Virtual kubelets run as service accounts, so users who may write a Node's
     /// status may also write its Lease.
     HEARTBEATS = row("heartbeats", LEASE, "kube-node-lease", "*", &[
