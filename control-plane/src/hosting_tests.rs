@@ -181,7 +181,7 @@ async fn a_mounted_api_authenticates_authorizes_and_audits() {
     let address = mount(&server);
     let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "team"}}).to_string();
     for (token, code) in
-        [("", 401), ("wrong", 401), ("outage", 401), ("nameless", 401), ("guest", 403), ("admin", 201)]
+        [("", 403), ("wrong", 401), ("outage", 401), ("nameless", 401), ("guest", 403), ("admin", 201)]
     {
         assert_eq!(send(address, Request::post(NAMESPACES), token, &body).await.status(), code, "{token}");
     }

@@ -36,6 +36,9 @@ use crate::{
     request::Attributes,
 };
 
+/// The reason for denying an anonymous request that a role allows.
+const ANONYMOUS_LIMIT: &str = "anonymous requests reach only the health, version and issuer discovery endpoints";
+
 /// An authorization decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
@@ -165,7 +168,7 @@ impl Authorizer {
             let decision = match (step, requester.node()) {
                 (Step::Node, Some(name)) => node::authorize(&self.registry, &self.graph, name, what),
                 (Step::Node, None) => continue,
-                (Step::Rbac, _) => self.policy.read().authorize(&requester.caller, what),
+                (Step::Rbac, _) => self.authorize_by_roles(requester, what),
                 (Step::AlwaysAllow, _) => Decision::Allow(String::new()),
                 (Step::AlwaysDeny, _) => Decision::NoOpinion("Everything is forbidden.".into()),
                 (Step::Webhook(webhook), _) => match Box::pin(webhook.authorize(requester, what)).await {
@@ -204,9 +207,27 @@ impl Authorizer {
         Ok(())
     }
 
-    /// Whether the chain includes RBAC, whose default roles open the health and version endpoints to all users.
-    pub(crate) fn has_rbac(&self) -> bool {
-        self.chain.load().0.iter().any(|step| matches!(step, Step::Rbac))
+    /// Authorizes a request for a health or version endpoint. The default roles open them to all users, so no
+    /// webhook is called if the chain includes RBAC. Probes and nodes reach them with any chain.
+    pub(crate) async fn authorize_public(&self, requester: &Identity, what: &Attributes) -> Decision {
+        let is_probe = requester.is_anonymous() || requester.node().is_some();
+        if !is_probe && !self.chain.load().0.iter().any(|step| matches!(step, Step::Rbac)) {
+            return self.authorize(requester, what).await;
+        }
+        match self.authorize_by_roles(requester, what) {
+            allowed @ Decision::Allow(_) if !requester.is_in(MASTERS) => allowed,
+            _ => Decision::Allow(String::new()),
+        }
+    }
+
+    /// Denies an anonymous request, with an explanation if a role allows it.
+    pub(crate) fn deny_anonymous(&self, requester: &Identity, what: &Attributes) -> Decision {
+        let is_granted = self.authorize_by_roles(requester, what).is_allowed();
+        Decision::Deny(if is_granted { ANONYMOUS_LIMIT.into() } else { String::new() })
+    }
+
+    fn authorize_by_roles(&self, requester: &Identity, what: &Attributes) -> Decision {
+        self.policy.read().authorize(&requester.caller, what)
     }
 
     /// Whether the RBAC policy may be stale because a watch was lost.

@@ -201,8 +201,8 @@ impl Executor {
         let class = flow_control.classify(requester, what);
         let (is_public, is_long) = (request::is_open_to_all(what), what.is_long_running());
         let stages = async {
-            if requester.is_anonymous() && !self.is_open_to_anonymous(what) {
-                return Err(unauthorized());
+            if requester.is_anonymous() && !is_public && !request::is_issuer_discovery(what) {
+                entry.record_decision(authorizer.deny_anonymous(requester, what))?;
             }
             let allotted =
                 deadline::request_timeout(query.filter(|_| !is_long).and_then(|q| q.get("timeout")))?;
@@ -216,15 +216,12 @@ impl Executor {
             let deadline = if query.is_some() { deadline::after_queue(what, deadline) } else { deadline };
             let authorization = async {
                 if is_public {
-                    if !requester.is_anonymous() && !authorizer.has_rbac() {
-                        Box::pin(authorizer.require(requester, what)).await?;
-                    }
+                    entry.record_decision(Box::pin(authorizer.authorize_public(requester, what)).await)?;
                     return Ok((Route::Path { past: None, is_current: true }, None));
                 }
                 let decision =
                     authorizer.authorize(requester, what).instrument(traces::stage("authorization"));
-                let refusal = |status| if requester.is_anonymous() { unauthorized() } else { status };
-                entry.record_decision(decision.await).map_err(refusal)?;
+                entry.record_decision(decision.await)?;
                 self.route(request, entry.objects()).await
             };
             let (route, _past_permit) = self.until(deadline, authorization).await?;
@@ -344,11 +341,6 @@ impl Executor {
         }
         let row = served::find(&registry, what).await?;
         Ok((Route::Resource(Authorized { executor: self, request, registry, row, audit }), permit))
-    }
-
-    fn is_open_to_anonymous(&self, what: &Attributes) -> bool {
-        (request::is_open_to_all(what) || request::is_issuer_discovery(what))
-            && !self.authenticator.refuses_anonymous(&what.path)
     }
 
     /// Reads from the store. A REST read is retried while the store is unavailable. A gRPC read fails at

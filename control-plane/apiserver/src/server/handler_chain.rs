@@ -213,6 +213,10 @@ impl HandlerChain {
                 Ok(sender) => sender,
                 Err(status) => return refused(&Identity::default(), &status),
             };
+        // The gRPC API has no anonymous calls.
+        if sender.is_anonymous() && (is_grpc || self.authenticator.refuses_anonymous(&what.path)) {
+            return refused(&Identity::default(), &unauthorized());
+        }
         from.belongs_to(&sender);
         self.authenticator.remove_proxy_headers(request.headers_mut());
         if let Some(not_after) = from.not_after {
@@ -234,9 +238,6 @@ impl HandlerChain {
         };
         let sender = impersonator.as_ref().unwrap_or(&requester);
         if is_grpc {
-            if requester.is_anonymous() {
-                return refused(sender, &unauthorized());
-            }
             let sent = grpc::CallOrigin { sender: impersonator, origin, credentials };
             return grpc::serve(&self.grpc, requester, sent, request).await;
         }

@@ -251,6 +251,7 @@ async fn without_rbac_the_authorizers_decide_on_a_users_health_check() {
     let cluster = Cluster::start_with(options, Default::default()).await;
     assert_eq!(cluster.as_user("kim", &[]).await.get("/livez").await.code, 403);
     assert_eq!(cluster.without_certificate().await.get("/livez").await.code, 200);
+    assert_eq!(cluster.as_user("system:node:n1", &["system:nodes"]).await.get("/livez").await.code, 200);
 }
 
 #[tokio::test]
@@ -266,6 +267,8 @@ async fn the_authentication_configuration_limits_anonymous_requests() {
         let cluster = Cluster::start_with(options, Default::default()).await;
         let mut client = cluster.without_certificate().await;
         assert_eq!(client.get("/livez").await.code, livez);
-        assert_eq!(client.get("/version").await.code, 401);
+        for path in ["/version", "/api/v1/pods"] {
+            assert_eq!(client.get(path).await.code, 401, "{path}");
+        }
     }
 }

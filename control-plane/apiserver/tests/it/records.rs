@@ -94,7 +94,8 @@ async fn an_event_has_the_audit_id_and_authorization_decision() {
         (cluster.admin().await.with("audit-id", "mine"), SECRETS, json!("allow")),
         // This request is audited only because it is denied.
         (cluster.admin().await.with("impersonate-user", "bob"), "/api/v1/pods", json!("forbid")),
-        (cluster.without_certificate().await, SECRETS, Value::Null),
+        (cluster.without_certificate().await, SECRETS, json!("forbid")),
+        (cluster.with_token("wrong").await, SECRETS, Value::Null),
     ];
     let mut expected = Vec::new();
     for (mut client, path, decision) in clients {

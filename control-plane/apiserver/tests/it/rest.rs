@@ -154,8 +154,12 @@ async fn anonymous_requests_reach_only_health_endpoints() {
     for closed in
         ["/api", "/apis", "/metrics", "/metrics/slis", "/openapi/v2", "/api/v1/pods", "/", "/healthzx"]
     {
-        let response = anonymous.get(closed).await;
-        assert_eq!((response.code.as_u16(), response.message().as_str()), (401, "Unauthorized"), "{closed}");
+        assert_eq!(anonymous.get(closed).await.code, 403, "{closed}");
+    }
+    for mut client in [anonymous, cluster.admin().await.with("impersonate-user", "system:anonymous")] {
+        let response = client.get("/api").await;
+        let expected = r#"forbidden: User "system:anonymous" cannot get path "/api""#;
+        assert_eq!((response.code.as_u16(), response.message().as_str()), (403, expected));
     }
     let mut wrong = cluster.without_certificate().await.with("authorization", "Bearer nonsense");
     assert_eq!(wrong.get("/version").await.code, 401);
@@ -167,18 +171,19 @@ async fn rbac_opens_only_issuer_discovery_to_anonymous_clients() {
     let (mut admin, mut anonymous) = (cluster.admin().await, cluster.without_certificate().await);
     let paths = ["/.well-known/openid-configuration", "/openid/v1/jwks"];
     for path in paths {
-        assert_eq!(anonymous.get(path).await.code, 401, "{path}");
+        assert_eq!(anonymous.get(path).await.code, 403, "{path}");
     }
     let everyone = json!({"kind": "Group", "name": "system:unauthenticated"});
     admin.bind_cluster_role("system:discovery", json!({"kind": "User", "name": "system:anonymous"})).await;
     admin.bind_cluster_role("system:service-account-issuer-discovery", everyone).await;
     for path in paths {
         wait_for(path, async || anonymous.get(path).await.code == 200).await;
-        assert_eq!(anonymous.post(path, &json!({})).await.code, 401, "{path}");
+        assert_eq!(anonymous.post(path, &json!({})).await.code, 403, "{path}");
     }
     for closed in ["/api", "/apis", "/openapi/v2", "/openid/v1/jwks/x"] {
-        assert_eq!(anonymous.get(closed).await.code, 401, "{closed}");
+        assert_eq!(anonymous.get(closed).await.code, 403, "{closed}");
     }
+    assert!(anonymous.get("/api").await.message().contains("anonymous requests reach only"));
 }
 
 #[tokio::test]
@@ -215,11 +220,8 @@ async fn write_checks_run_in_a_fixed_order() {
     let nowhere = "/api/v1/namespaces/none/configmaps";
     let mut ann = cluster.with_token(ANN).await;
     let mut admin = cluster.admin().await;
-    assert_eq!(
-        cluster.without_certificate().await.post(nowhere, &nameless).await.code,
-        401,
-        "authentication"
-    );
+    let mut wrong = cluster.with_token("wrong").await;
+    assert_eq!(wrong.post(nowhere, &nameless).await.code, 401, "authentication");
     assert_eq!(ann.post(nowhere, &nameless).await.code, 403, "authorization");
     assert_eq!(admin.post(nowhere, &nameless).await.code, 404, "admission");
     assert_eq!(admin.post("/api/v1/namespaces/default/configmaps", &nameless).await.code, 422, "validation");

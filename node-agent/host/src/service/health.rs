@@ -109,8 +109,9 @@ pub(super) async fn lacks_system_namespace(config: &Config) -> bool {
     matches!(tokio::time::timeout(PROBE_TIMEOUT, Box::pin(probe)).await, Ok(Ok(404)))
 }
 
+/// Uses `system:masters`, the only group that every authorizer chain allows.
 async fn server(config: &Config) -> Result<(), ProbeError> {
-    match get_as(config, "kontiki-run", "system:monitoring", crate::status::SERVING_PATH).await? {
+    match get_as(config, "kontiki-run", "system:masters", crate::status::SERVING_PATH).await? {
         200 => Ok(()),
         code => Err(ProbeError::Readyz(code)),
     }

@@ -156,7 +156,7 @@ fn anonymous(view: &View<'_>) -> CheckResult {
     let anonymous_user = view.server.anonymous_user();
     let mut seen = Vec::new();
     for (path, expected) in
-        [("/healthz", 200), ("/version", 200), ("/api", 401), ("/api/v1/secrets", 401), ("/metrics", 401)]
+        [("/healthz", 200), ("/version", 200), ("/api", 403), ("/api/v1/secrets", 403), ("/metrics", 403)]
     {
         let code = anonymous_user.get(path)?.code;
         ensure!(code == expected, "{path} gives {code}");
