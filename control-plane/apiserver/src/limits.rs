@@ -417,6 +417,13 @@ pub const CHECKED_TOKENS_MAX: usize = 8192;
 /// chooses. A token with more is verified on every use.
 pub const CHECKED_AUDIENCES_BYTES_MAX: usize = 4096;
 
+/// Maximum senders whose last impersonation mode is remembered, as upstream.
+pub const IMPERSONATION_SENDERS_MAX: usize = 10_000;
+
+/// The number of impersonated groups or extra values from which a permission for `*` is checked first, as
+/// upstream.
+pub const IMPERSONATION_WILDCARD_VALUES_MIN: usize = 4;
+
 /// Timeout for one token webhook review, including retries.
 pub const TOKEN_WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
 

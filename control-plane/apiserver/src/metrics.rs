@@ -12,7 +12,7 @@ use prometheus_client::{
 use prometheus_text::{Format, Kind, Page};
 use registry::{Catalog, Registry};
 
-use crate::{authn::token::usage::Usage, flow_control, limits, request::Attributes};
+use crate::{authn::token::usage::Usage, authz::impersonate, flow_control, limits, request::Attributes};
 
 /// Upstream's SLI latency buckets. Prometheus rules depend on the bounds 1, 5 and 30.
 const SLI_BOUNDS_S: [f64; 21] = [
@@ -71,6 +71,8 @@ pub struct Metrics {
     pub flow_control: flow_control::Metrics,
     /// Uses of stale and legacy service account tokens.
     pub tokens: Usage,
+    /// Impersonation attempts.
+    pub impersonation: impersonate::Metrics,
     /// Open watches.
     pub watches: Gauge,
     /// Open node tunnels.
@@ -84,6 +86,14 @@ pub struct Metrics {
 
 fn buckets() -> Histogram {
     Histogram::new([0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0])
+}
+
+/// Creates the series for all three values of the `scope` label up front, because Prometheus rules add them
+/// together and return nothing if one is missing.
+fn add_scopes(sli: &Histograms) {
+    for scope in ["resource", "namespace", "cluster"] {
+        drop(sli.get_or_create_owned(&Operation { verb: "LIST", scope, ..Operation::default() }));
+    }
 }
 
 impl Default for Metrics {
@@ -103,11 +113,7 @@ impl Metrics {
         registry.register_with_unit("apiserver_request_duration", help, Unit::Seconds, latency.clone());
         let sli = Histograms::new_with_constructor(|| Histogram::new(SLI_BOUNDS_S));
         registry.register_with_unit("apiserver_request_sli_duration", help, Unit::Seconds, sli.clone());
-        for scope in ["resource", "namespace", "cluster"] {
-            // Create the series for all three values of the `scope` label up front, because Prometheus rules
-            // add them together and return nothing if one is missing.
-            drop(sli.get_or_create_owned(&Operation { verb: "LIST", scope, ..Operation::default() }));
-        }
+        add_scopes(&sli);
         let expiry = Histogram::new(EXPIRY_BOUNDS_H.map(|hours| hours * 3600.0));
         let help = "Remaining lifetime of the client certificate of a request";
         registry.register_with_unit(
@@ -125,6 +131,7 @@ impl Metrics {
         );
         let flow_control = flow_control::Metrics::new(&mut registry);
         let tokens = Usage::new(&mut registry);
+        let impersonation = impersonate::Metrics::new(&mut registry);
         let watches = Gauge::default();
         registry.register("apiserver_longrunning_requests", "Open watches", watches.clone());
         let tunnels = Gauge::default();
@@ -150,6 +157,7 @@ impl Metrics {
             timed_out,
             flow_control,
             tokens,
+            impersonation,
             watches,
             tunnels,
             panics,
@@ -221,6 +229,16 @@ impl Metrics {
             }
             false
         });
+    }
+
+    /// Removes the series of requests and impersonation attempts, for `DELETE /metrics`.
+    pub fn reset(&self) {
+        let mut series = self.series.write();
+        series.clear();
+        self.requests.clear();
+        self.durations.iter().for_each(Histograms::clear);
+        add_scopes(&self.durations[1]);
+        self.impersonation.reset();
     }
 
     /// Records the remaining lifetime of a request's client certificate.

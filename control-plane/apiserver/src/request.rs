@@ -61,6 +61,11 @@ impl Attributes {
         matches!(self.verb.as_str(), "get" | "list" | "watch" | "head")
     }
 
+    /// Whether this reads the past state of a resource, which also requires the `history` verb.
+    pub fn reads_history(&self) -> bool {
+        self.moment.is_some() && self.is_resource() && self.is_read_only()
+    }
+
     /// Whether this targets `serviceaccounts/token`, which the API server handles instead of the registry.
     pub fn is_token_request(&self) -> bool {
         self.group.is_empty() && self.resource == "serviceaccounts" && self.subresource == "token"

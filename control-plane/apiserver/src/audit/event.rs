@@ -41,6 +41,9 @@ pub struct Event {
     /// The impersonated user, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub impersonated_user: Option<User>,
+    /// The details of a constrained impersonation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub authentication_metadata: Option<AuthenticationMetadata>,
     /// The request's source IP addresses. All but the last come from client-supplied headers.
     #[serde(rename = "sourceIPs", skip_serializing_if = "Vec::is_empty")]
     pub source_ips: Vec<String>,
@@ -66,6 +69,14 @@ pub struct Event {
     /// Annotations, such as those from authorization and admission.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
+}
+
+/// The details of a constrained impersonation in an audit event.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AuthenticationMetadata {
+    /// The verb that allowed the impersonation, such as `impersonate:user-info`.
+    pub(super) impersonation_constraint: String,
 }
 
 /// User information in an audit event.
@@ -173,6 +184,7 @@ impl Event {
             verb: String::new(),
             user: User::default(),
             impersonated_user: None,
+            authentication_metadata: None,
             source_ips: Vec::new(),
             user_agent: String::new(),
             object_ref: None,

@@ -43,14 +43,15 @@ pub use id::{AUDIT_ID, id_of};
 pub use objects::Objects;
 
 use self::{
-    event::{Event, ObjectRef, ResponseStatus, User},
+    event::{AuthenticationMetadata, Event, ObjectRef, ResponseStatus, User},
     log::Log,
     policy::{Decision, Level, Policy, Stage},
     webhook::{BatchSender, Webhook},
 };
 use crate::{
     authn::{Identity, token::usage::Annotations},
-    authz, limits,
+    authz::{self, impersonate::Mode},
+    limits,
     metrics::Metrics,
     request::Attributes,
 };
@@ -60,6 +61,8 @@ const CLIENT_CLOSED_REQUEST: u16 = 499;
 
 /// Upstream's annotation for the duration of a slow request.
 const TOTAL_LATENCY: &str = "apiserver.latency.k8s.io/total";
+/// Upstream's annotation for the part of that duration that authorized impersonation.
+const IMPERSONATION_LATENCY: &str = "apiserver.latency.k8s.io/impersonation";
 
 /// Audit configuration. Auditing is disabled unless a log or a webhook is configured.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -143,6 +146,8 @@ pub struct Origin {
     arrival: Mutex<Option<jiff::Timestamp>>,
     /// The annotations from authentication.
     pub(crate) annotations: Annotations,
+    /// How long it took to authorize impersonation.
+    pub(crate) impersonation_latency: OnceLock<Duration>,
 }
 
 impl Origin {
@@ -152,7 +157,16 @@ impl Origin {
         let id = Mutex::new(headers.get(AUDIT_ID).cloned());
         let user_agent = headers.get(header::USER_AGENT).cloned();
         let arrival = Mutex::new(Some(jiff::Timestamp::now()));
-        Self { uri: uri.clone(), user_agent, named, remote, id, arrival, annotations: Annotations::default() }
+        Self {
+            uri: uri.clone(),
+            user_agent,
+            named,
+            remote,
+            id,
+            arrival,
+            annotations: Annotations::default(),
+            impersonation_latency: OnceLock::new(),
+        }
     }
 
     fn take_id(&self) -> String {
@@ -252,11 +266,12 @@ impl Auditor {
         _ = tokio::time::timeout(limits::AUDIT_BACKPRESSURE_TIMEOUT, room).await;
     }
 
-    /// Starts the audit entry of a request. `acting` is the impersonated user, if any.
+    /// Starts the audit entry of a request. `acting` is the impersonated user, if any, and the mode that
+    /// allows the impersonation.
     pub fn begin<'a>(
         self: &'a Arc<Self>,
         sender: &'a Identity,
-        acting: Option<&'a Identity>,
+        acting: Option<(&'a Identity, Mode)>,
         what: &'a Attributes,
         origin: &'a Origin,
     ) -> Entry<'a> {
@@ -288,7 +303,8 @@ impl Auditor {
         if entry.decision.records(Stage::RequestReceived) && !entry.has_failed_authentication() {
             let mut event = entry.event();
             // This stage precedes impersonation.
-            (event.stage_timestamp, event.impersonated_user) = (timestamp(received), None);
+            (event.impersonated_user, event.authentication_metadata) = (None, None);
+            event.stage_timestamp = timestamp(received);
             self.emit(event);
         }
         entry
@@ -340,7 +356,7 @@ impl AnonymousRateLimit {
 pub struct Entry<'a> {
     auditor: &'a Arc<Auditor>,
     sender: &'a Identity,
-    acting: Option<&'a Identity>,
+    acting: Option<(&'a Identity, Mode)>,
     what: &'a Attributes,
     origin: &'a Origin,
     decision: Decision,
@@ -376,7 +392,9 @@ impl Entry<'_> {
     /// Records the authorization decision, and returns an error unless it allows the request.
     pub fn record_decision(&self, decision: authz::Decision) -> Result<(), Status> {
         assert!(self.authorization.get().is_none(), "C1: a request is authorized once");
-        self.authorization.get_or_init(|| decision).require(self.acting.unwrap_or(self.sender), self.what)
+        self.authorization
+            .get_or_init(|| decision)
+            .require(self.acting.map_or(self.sender, |(user, _)| user), self.what)
     }
 
     /// Audits a read of secret data made while serving this request, using the same audit ID.
@@ -452,6 +470,8 @@ impl Entry<'_> {
             event.stage = stage;
             if stage == Stage::ResponseComplete && took > limits::AUDIT_SLOW_REQUEST {
                 event.annotations.insert(TOTAL_LATENCY.to_owned(), go_duration::format(took));
+                let impersonation = self.origin.impersonation_latency.get().copied().map(go_duration::format);
+                event.annotations.extend(impersonation.map(|took| (IMPERSONATION_LATENCY.to_owned(), took)));
             }
             self.auditor.emit(event);
         }
@@ -465,7 +485,10 @@ impl Entry<'_> {
         event.source_ips = self.origin.source_ips();
         event.verb.clone_from(&self.what.verb);
         event.user = User::new(self.sender);
-        event.impersonated_user = self.acting.map(User::new);
+        event.impersonated_user = self.acting.map(|(user, _)| User::new(user));
+        let constraint = self.acting.and_then(|(_, mode)| mode.constraint());
+        event.authentication_metadata =
+            constraint.map(|impersonation_constraint| AuthenticationMetadata { impersonation_constraint });
         event.object_ref = ObjectRef::new(self.what);
         event.response_status.clone_from(&self.outcome);
         event.stage_timestamp = timestamp(jiff::Timestamp::now());

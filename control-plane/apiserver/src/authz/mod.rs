@@ -37,7 +37,8 @@ use crate::{
 };
 
 /// The reason for denying an anonymous request that a role allows.
-const ANONYMOUS_LIMIT: &str = "anonymous requests reach only the health, version and issuer discovery endpoints";
+const ANONYMOUS_LIMIT: &str =
+    "anonymous requests reach only the health, version and issuer discovery endpoints";
 
 /// An authorization decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,7 +142,7 @@ impl Authorizer {
     /// requires the `history` verb.
     pub async fn authorize(&self, requester: &Identity, what: &Attributes) -> Decision {
         let decision = self.decide(requester, what).await;
-        if !(decision.is_allowed() && what.moment.is_some() && what.is_resource() && what.is_read_only()) {
+        if !(decision.is_allowed() && what.reads_history()) {
             return decision;
         }
         let history = Box::new(Attributes { verb: past::VERB.to_owned(), ..what.clone() });

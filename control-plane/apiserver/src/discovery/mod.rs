@@ -61,6 +61,10 @@ pub async fn serve(handler: &Handler, context: &Context) -> Reply {
         let membership = handler.membership.get().ok_or_else(Status::no_such_resource)?;
         return membership::serve(membership.as_ref(), context).await;
     }
+    if path == "/metrics" && context.what.verb == "delete" {
+        handler.metrics.reset();
+        return Ok(reply::text(200, "metrics reset\n"));
+    }
     if context.what.verb != "get" && context.what.verb != "head" {
         return Err(reply::method_not_allowed());
     }

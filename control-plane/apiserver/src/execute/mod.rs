@@ -37,6 +37,7 @@ use crate::{
     aggregation::{self, ExtensionServer},
     audit::{self, Auditor, Origin, secret_reads},
     authn::{Authenticator, Identity, unauthorized},
+    authz::impersonate::Mode,
     credentials::Credentials,
     deadline,
     flow_control::{Classification, Seats},
@@ -60,8 +61,8 @@ const TIMED_OUT: &str = "the server was unable to return a response in the time 
 pub struct Request<'a> {
     /// The user, after impersonation.
     pub requester: &'a Identity,
-    /// The authenticated user, if the request uses impersonation.
-    pub impersonator: Option<&'a Identity>,
+    /// If the request uses impersonation, the authenticated user and the mode that allows this action.
+    pub impersonator: Option<(&'a Identity, Mode)>,
     /// The attributes that are authorized and executed.
     pub what: &'a Attributes,
     /// Request metadata for audit events.
@@ -195,9 +196,9 @@ impl Executor {
             Protocol::Rest { query, headers, is_nested } => (Some(query), Some(headers), is_nested),
             Protocol::Grpc => (None, None, false),
         };
-        let sender = impersonator.unwrap_or(requester);
+        let sender = impersonator.map_or(requester, |(sender, _)| sender);
         self.auditor.wait_for_capacity(sender, what).await;
-        let entry = self.auditor.begin(sender, impersonator.map(|_| requester), what, origin);
+        let entry = self.auditor.begin(sender, impersonator.map(|(_, mode)| (requester, mode)), what, origin);
         let class = flow_control.classify(requester, what);
         let (is_public, is_long) = (request::is_open_to_all(what), what.is_long_running());
         let stages = async {
@@ -283,6 +284,7 @@ impl Executor {
     pub fn until_revoked(
         &self,
         requester: &Identity,
+        what: &Attributes,
         credentials: Option<&Arc<Credentials>>,
     ) -> impl Future<Output = Status> + Send + use<> {
         let departed = self.readiness.revocations.until_departed(requester);
@@ -290,8 +292,7 @@ impl Executor {
         // reads. Otherwise, a client could pause until its token has expired, then read all queued events
         // before the check completes.
         let lapsed = credentials.cloned().map(|credentials| {
-            let lapsed =
-                credentials.until_invalid(self.authenticator.clone(), self.readiness.authorizer.clone());
+            let lapsed = credentials.until_invalid(self.authenticator.clone(), what.clone());
             tasks::spawn("watch credentials", lapsed)
         });
         async move {

@@ -166,7 +166,7 @@ impl Authorized<'_> {
 
     /// See [`Executor::until_revoked`].
     pub fn until_revoked(&self) -> impl Future<Output = Status> + Send + use<> {
-        self.executor.until_revoked(self.request.requester, self.request.credentials)
+        self.executor.until_revoked(self.request.requester, self.request.what, self.request.credentials)
     }
 
     /// Executes a write.

@@ -30,7 +30,10 @@ use crate::{
     aggregation::Aggregator,
     audit,
     authn::{Authenticator, Identity},
-    authz::Authorizer,
+    authz::{
+        Authorizer,
+        impersonate::{Impersonation, Mode},
+    },
     credentials::Credentials,
     deadline::Timed,
     execute::{self, Executor, Held, Output, Protocol, Route},
@@ -52,7 +55,7 @@ pub struct Handler {
     pub executor: Arc<Executor>,
     /// Reauthenticates a stream when it starts a watch.
     pub authenticator: Arc<Authenticator>,
-    /// Rechecks a stream's permission to impersonate, and reports whether the RBAC policy is current.
+    /// Reports whether the RBAC policy is current.
     pub authorizer: Authorizer,
     /// Proxies to aggregated API servers.
     pub aggregator: Arc<Aggregator>,
@@ -64,8 +67,8 @@ pub struct Handler {
 
 /// The origin and credentials of a call, for auditing and reauthentication.
 pub struct CallOrigin {
-    /// The impersonating user, if the call uses impersonation.
-    pub sender: Option<Identity>,
+    /// The call's impersonation. In a constrained mode, each action has yet to be authorized.
+    pub impersonation: Option<Arc<Impersonation>>,
     /// Request metadata for audit events.
     pub origin: audit::Origin,
     /// The credentials to recheck periodically. Set only for a stream that may outlive its token or its
@@ -152,15 +155,29 @@ impl Call {
         what: &'a Attributes,
         handler: impl FnOnce(Route<'a>) -> F,
     ) -> Result<(T, Held), Status> {
+        let impersonator = match self.sent.impersonation.as_deref() {
+            None => None,
+            Some(Impersonation { sender, mode: Mode::Legacy, .. }) => Some((sender, Mode::Legacy)),
+            Some(constrained) => {
+                let mode = Box::pin(constrained.authorize(what)).await;
+                Some((&constrained.sender, mode.inspect_err(|status| self.audit_refusal(what, status))?))
+            }
+        };
         let request = execute::Request {
             requester: &self.requester,
-            impersonator: self.sent.sender.as_ref(),
+            impersonator,
             what,
             origin: &self.sent.origin,
             credentials: self.sent.credentials.as_ref(),
             protocol: Protocol::Grpc,
         };
         self.handler.executor.execute(request, handler).await.result
+    }
+
+    /// Audits an action that was refused before it could be executed.
+    fn audit_refusal(&self, what: &Attributes, status: &Status) {
+        let sender = self.sent.impersonation.as_ref().map_or(&self.requester, |acting| &acting.sender);
+        self.handler.executor.audit_refusal(sender, what, &self.sent.origin, status);
     }
 }
 

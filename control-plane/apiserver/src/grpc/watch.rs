@@ -259,14 +259,9 @@ async fn open(
     }
     let Call { handler, requester, sent } = &*call;
     if let Some(credentials) = &sent.credentials
-        && let Err(status) = Box::pin(credentials.check(&handler.authenticator, &handler.authorizer)).await
+        && let Err(status) = Box::pin(credentials.check(&handler.authenticator, &what)).await
     {
-        handler.executor.audit_refusal(
-            sent.sender.as_ref().unwrap_or(requester),
-            &what,
-            &sent.origin,
-            &status,
-        );
+        call.audit_refusal(&what, &status);
         return Err(status);
     }
     let (call, what, metadata_only) = (&*call, &what, start.metadata_only);
@@ -282,7 +277,7 @@ async fn open(
     };
     let (source, held) = call.execute(what, watch).await?;
     drop(turn);
-    let revoked = handler.executor.until_revoked(requester, sent.credentials.as_ref());
+    let revoked = handler.executor.until_revoked(requester, what, sent.credentials.as_ref());
     let closing = call.handler.lifecycle.closing.clone();
     let end = async move {
         let status = tokio::select! {
@@ -343,7 +338,7 @@ mod tests {
         let call = Call {
             handler,
             requester: Identity::new("system:node:n1", &["system:nodes"]),
-            sent: Arc::new(CallOrigin { sender: None, origin, credentials: None }),
+            sent: Arc::new(CallOrigin { impersonation: None, origin, credentials: None }),
         };
         let secrets =
             wire::Resource { group: String::new(), version: "v1".into(), resource: "secrets".into() };

@@ -12,6 +12,7 @@
 use std::{
     panic::AssertUnwindSafe,
     sync::{Arc, atomic::AtomicBool},
+    time::Instant,
 };
 
 use api::Status;
@@ -29,7 +30,10 @@ use crate::{
         Authenticator, Identity, Peer, StaticTokens, bearer, jwt, revocation::Revocations, token, token_file,
         unauthorized,
     },
-    authz::{Authorizer, chain, impersonate},
+    authz::{
+        Authorizer, chain,
+        impersonate::{self, Impersonation, Impersonator},
+    },
     connect::node::NodeClient,
     context::Context,
     credentials::Credentials,
@@ -58,7 +62,7 @@ pub(crate) struct HandlerChain {
     pub(super) lifecycle: Arc<Lifecycle>,
     pub(super) readiness: Arc<Readiness>,
     pub(super) authenticator: Arc<Authenticator>,
-    authorizer: Authorizer,
+    impersonator: Arc<Impersonator>,
     pub(super) auditor: Arc<Auditor>,
     executor: Arc<Executor>,
     dialer: Arc<Dialer>,
@@ -126,6 +130,7 @@ impl HandlerChain {
             inflight,
             watch_pacing: Default::default(),
         });
+        let impersonator = Arc::new(Impersonator::new(authorizer, metrics.impersonation.clone()));
         let discovery = discovery::Handler {
             aggregator: aggregator.clone(),
             authenticator: authenticator.clone(),
@@ -141,7 +146,7 @@ impl HandlerChain {
             lifecycle,
             readiness,
             authenticator,
-            authorizer,
+            impersonator,
             auditor,
             executor,
             dialer,
@@ -222,23 +227,21 @@ impl HandlerChain {
         if let Some(not_after) = from.not_after {
             self.discovery.metrics.client_certificate(not_after);
         }
-        let is_acting = !sender.is_anonymous() && impersonate::is_requested(&headers);
-        let acting = match is_acting {
-            false => None,
-            true => match Box::pin(impersonate::apply(&self.authorizer, sender.clone(), &headers)).await {
-                Ok(acting) => Some(acting),
-                Err(status) => return refused(&sender, &status),
-            },
+        let action = (!is_grpc).then_some(&what);
+        let impersonation = match self.impersonate(&sender, &headers, action, &origin).await {
+            Ok(impersonation) => impersonation,
+            Err(status) => return refused(&sender, &status),
         };
         let is_watch = if is_grpc { grpc::is_watch(&request) } else { what.verb == "watch" };
-        let credentials = if is_watch { Credentials::of(&from.peer, &headers, &sender) } else { None };
-        let (requester, impersonator) = match acting {
-            Some(acting) => (acting, Some(sender)),
-            None => (sender, None),
+        let credentials = if is_watch {
+            Credentials::of(&from.peer, &headers, &sender, impersonation.clone())
+        } else {
+            None
         };
-        let sender = impersonator.as_ref().unwrap_or(&requester);
+        let requester = impersonation.as_ref().map_or(sender, |acting| acting.user.clone());
+        let sender = impersonation.as_ref().map_or(&requester, |acting| &acting.sender);
         if is_grpc {
-            let sent = grpc::CallOrigin { sender: impersonator, origin, credentials };
+            let sent = grpc::CallOrigin { impersonation, origin, credentials };
             return grpc::serve(&self.grpc, requester, sent, request).await;
         }
         if !is_path {
@@ -249,7 +252,7 @@ impl HandlerChain {
         {
             return refused(sender, &status);
         }
-        if impersonator.is_none()
+        if impersonation.is_none()
             && self.services.has(&what.path)
             && let Some(credential) = frontend::credential(from, &headers)
         {
@@ -261,7 +264,7 @@ impl HandlerChain {
         let context = &Context { registry, lifecycle, requester, what, query, headers, remote, warnings };
         let parsed = execute::Request {
             requester: &context.requester,
-            impersonator: impersonator.as_ref(),
+            impersonator: impersonation.as_ref().map(|acting| (&acting.sender, acting.mode)),
             what: &context.what,
             origin: &origin,
             credentials: credentials.as_ref(),
@@ -281,6 +284,21 @@ impl HandlerChain {
         reply::warn(&mut response, &context.warnings.lock());
         class.add_headers(response.headers_mut());
         response
+    }
+
+    /// Authorizes the impersonation that the headers request, if any.
+    async fn impersonate(
+        &self,
+        sender: &Identity,
+        headers: &HeaderMap,
+        action: Option<&Attributes>,
+        origin: &Origin,
+    ) -> Result<Option<Arc<Impersonation>>, Status> {
+        let Some(wanted) = impersonate::parse_headers(headers)? else { return Ok(None) };
+        let started = Instant::now();
+        let outcome = Box::pin(self.impersonator.begin(sender, wanted, action)).await;
+        origin.impersonation_latency.get_or_init(|| started.elapsed());
+        Ok(Some(Arc::new(outcome?)))
     }
 
     /// Calls the handler of an authorized REST request.

@@ -26,23 +26,32 @@ impl<K: Eq + Hash + Clone, V: Clone> LruCache<K, V> {
 
     /// Returns the value for `key`, calling `build` on a miss.
     pub(crate) fn get<E>(&self, key: &K, build: impl FnOnce() -> Result<V, E>) -> Result<V, E> {
-        let mut known = self.known.lock();
-        known.uses += 1;
-        let now = known.uses;
-        if let Some((used, value)) = known.values.get_mut(key) {
-            *used = now;
-            return Ok(value.clone());
+        if let Some(value) = self.find(key) {
+            return Ok(value);
         }
-        // Release the lock while creating the value.
-        drop(known);
         let value = build()?;
-        let mut known = self.known.lock();
-        if known.values.len() >= self.count_max {
+        self.insert(key.clone(), value.clone());
+        Ok(value)
+    }
+
+    /// Returns the value for `key`, if there is one.
+    pub(crate) fn find(&self, key: &K) -> Option<V> {
+        let known = &mut *self.known.lock();
+        known.uses += 1;
+        let (used, value) = known.values.get_mut(key)?;
+        *used = known.uses;
+        Some(value.clone())
+    }
+
+    /// Adds or replaces an entry.
+    pub(crate) fn insert(&self, key: K, value: V) {
+        let known = &mut *self.known.lock();
+        if known.values.len() >= self.count_max && !known.values.contains_key(&key) {
             let oldest = known.values.iter().min_by_key(|(_, (used, _))| *used).map(|(key, _)| key.clone());
             oldest.map(|key| known.values.remove(&key));
         }
-        known.values.insert(key.clone(), (now, value.clone()));
-        Ok(value)
+        known.uses += 1;
+        known.values.insert(key, (known.uses, value));
     }
 
     /// Removes one entry.

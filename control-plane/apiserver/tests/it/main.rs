@@ -13,6 +13,7 @@ mod every_resource;
 mod flow_control;
 mod grpc;
 mod harness;
+mod impersonation;
 mod kubectl;
 mod metrics;
 mod plugins;

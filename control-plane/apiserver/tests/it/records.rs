@@ -84,6 +84,7 @@ async fn every_write_refusal_and_read_of_a_secret_leaves_one_record() {
     assert_eq!(records[3]["stage"], STARTED, "a failed authentication has only this stage");
     assert_eq!(records[2]["impersonatedUser"]["username"], "bob");
     assert_eq!(records[0]["objectRef"]["name"], "s");
+    assert_eq!(records[2]["authenticationMetadata"]["impersonationConstraint"], "impersonate:user-info");
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use tonic_reflection::pb::{v1, v1alpha};
 
 use crate::harness::{ACCOUNTS, ANN, Cluster, DEADLINE, wait_for};
 
-fn with_token(cluster: &Cluster, token: Token) -> Remote {
+pub fn with_token(cluster: &Cluster, token: Token) -> Remote {
     let ca = cluster.authority.certificate().as_bytes().to_vec();
     let mut config = Config::new(vec![format!("https://{}", cluster.address)], ca);
     config.token = Some(token);

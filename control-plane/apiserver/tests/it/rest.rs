@@ -278,7 +278,7 @@ async fn impersonation_requires_permission() {
     let mut ann = ann.with("impersonate-user", "bob");
     assert_eq!(
         ann.get("/api").await.message(),
-        r#"users "bob" is forbidden: User "ann" cannot impersonate resource "users" in API group "" at the cluster scope"#
+        r#"forbidden: User "ann" cannot impersonate-on:user-info:get path "/api""#
     );
 }
 
