@@ -155,6 +155,8 @@ pub struct Resource {
     pub schema: Option<Schema>,
     /// How the generic write verbs treat this resource.
     pub(crate) rules: &'static [WriteRule],
+    /// The versions of a custom resource that are not served. Admission rules can still match them.
+    pub(crate) unserved: Vec<Arc<Resource>>,
 }
 
 /// A kind's root type and the schema table that defines it.
@@ -404,6 +406,7 @@ impl rows::Row {
             strategy: StrategyRef::Builtin(self.strategy),
             schema: Schema::builtin_at(&GroupVersionKind::new(group, version, self.kind), served),
             rules: self.rules,
+            unserved: Vec::new(),
         }
     }
 }

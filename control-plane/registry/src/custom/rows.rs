@@ -66,18 +66,20 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
         _ if Converter::is_required_by(definition) => Conversion::Function(converter),
         _ => Conversion::Rename,
     };
-    let is_served = |version: &&Value| {
+    let is_convertible = |version: &&Value| {
         let name = text(version, "/name");
         let is_unknown = matches!(&conversion, Conversion::Function(own) if !own.versions.contains(name));
-        version["served"] == true && (name == stored || !is_unknown)
+        name == stored || !is_unknown
     };
     let texts = |field: &str| -> Vec<String> {
         items(names.get(field)).filter_map(|name| name.as_str().map(str::to_owned)).collect()
     };
-    let served = versions().filter(is_served).filter_map(|version| {
+    let row = |version: &Value, unserved: &[Arc<Resource>]| {
         let own = kind(text(version, "/name"));
         let schema = location.declared.get(&own.api_version())?.clone();
-        let declared = &version["schema"]["openAPIV3Schema"];
+        // Objects are validated only in the version of the request.
+        let declared =
+            if version["served"] == true { &version["schema"]["openAPIV3Schema"] } else { &Value::Null };
         let validator = Validator::of_stored(declared).ok()?;
         let rules = Rules::of_stored(declared);
         let scale = scale(&version["subresources"]["scale"]);
@@ -111,9 +113,13 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
             })),
             schema: Some(schema),
             rules: WriteRule::CUSTOM,
+            unserved: unserved.to_vec(),
         }))
-    });
-    served.collect()
+    };
+    let (served, unserved): (Vec<_>, Vec<_>) =
+        versions().filter(is_convertible).partition(|version| version["served"] == true);
+    let unserved: Vec<_> = unserved.into_iter().filter_map(|version| row(version, &[])).collect();
+    served.into_iter().filter_map(|version| row(version, &unserved)).collect()
 }
 
 /// Returns a version's schema as OpenAPI publishes it, with its selectable fields.

@@ -224,7 +224,14 @@ impl Lookup for Core {
                 && (other.version != row.version || other.group != row.group)
                 && (subresource.is_empty() || other.subresource(subresource).is_some())
         };
-        self.catalog.load().rows().iter().filter(|other| is_same(other)).cloned().collect()
+        self.catalog
+            .load()
+            .rows()
+            .iter()
+            .chain(&row.unserved)
+            .filter(|other| is_same(other))
+            .cloned()
+            .collect()
     }
 
     async fn view(

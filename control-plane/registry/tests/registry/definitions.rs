@@ -270,3 +270,18 @@ async fn the_accepted_list_kind_must_differ_from_the_kind() {
     let patch = json!({"status": {"acceptedNames": {"listKind": "Boat"}}});
     assert_eq!(world.merge(&status, patch).await.unwrap_err().code, 422);
 }
+
+#[tokio::test]
+async fn a_policy_for_a_version_that_is_not_served_applies_to_the_others() {
+    let world = world().await;
+    let mut defined = definition();
+    defined["spec"]["versions"][1]["served"] = json!(false);
+    world.define_as(defined).await;
+    let rule = json!({"apiGroups": ["example.com"], "apiVersions": ["v1beta1"], "operations": ["CREATE"], "resources": ["boats"]});
+    let spec = json!({"matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "false", "messageExpression": "'as ' + object.apiVersion"}]});
+    crate::policies::bind(&world, "validating", "old", spec, json!({"validationActions": ["Deny"]})).await;
+    let refused = world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap_err();
+    assert!(refused.message.ends_with("as example.com/v1beta1"), "{refused}");
+    assert!(world.registry.resource(&boats("v1beta1", "").scope.resource).await.is_none());
+}
