@@ -456,6 +456,14 @@ impl Write<'_> {
     /// Builds the response body from the value that this write encoded.
     pub(super) async fn response_body(&self, stored: &[u8], revision: i64) -> Result<Bytes, Status> {
         let wire = codec::wire_of_encoded(stored, revision).map_err(Status::internal)?;
+        // A create discards the status after defaulting, but its response must equal a later read.
+        let has_default_status = self.row.is_custom()
+            && self.row.schema.as_ref().is_some_and(|schema| {
+                schema.table().field(schema.ty, "status").is_some_and(|status| status.default.is_some())
+            });
+        if has_default_status && self.facet == Facet::Main {
+            return self.core.show_defaulted(self.row, self.facet, &wire).await;
+        }
         self.core.show(self.row, self.facet, wire).await
     }
 }
@@ -469,7 +477,12 @@ impl Core {
         if row.is_custom() && facet != Facet::Scale && codec::has_api_version(&wire, &row.api_version()) {
             return Ok(wire);
         }
-        let mut object = api::json::trusted::from_slice(&wire).map_err(Status::internal)?;
+        self.show_defaulted(row, facet, &wire).await
+    }
+
+    /// Like [`Self::show`], but adds the defaults of a custom resource even if it needs no conversion.
+    async fn show_defaulted(&self, row: &Resource, facet: Facet, wire: &[u8]) -> Result<Bytes, Status> {
+        let mut object = api::json::trusted::from_slice(wire).map_err(Status::internal)?;
         if row.is_custom() {
             // A write has only the defaults of its own version, but a read would add those of the stored one.
             let stored =

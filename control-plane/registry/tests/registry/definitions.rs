@@ -53,6 +53,18 @@ async fn the_response_to_a_write_has_the_defaults_of_the_storage_version() {
 }
 
 #[tokio::test]
+async fn the_response_to_a_create_has_the_default_status() {
+    let world = world().await;
+    let mut defined = definition();
+    defined["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"]["default"] =
+        json!({"speed": 1});
+    world.define_as(defined).await;
+    let created = world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff"}))).await.unwrap();
+    assert_eq!(created["status"], json!({"speed": 1}));
+    assert_eq!(created, world.read(&boats("v1", "a")).await.unwrap());
+}
+
+#[tokio::test]
 async fn a_field_that_is_removed_from_the_schema_is_pruned_on_reads() {
     let world = world().await;
     let (mut defined, target) = (world.define().await, boats("v1", "a"));
