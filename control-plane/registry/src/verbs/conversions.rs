@@ -15,7 +15,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use crate::{contract::Encoded, limits};
+use crate::{Resource, contract::Encoded, limits};
 
 /// An object and its target version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -25,6 +25,14 @@ pub(super) struct ConversionKey {
     /// The revision of the CRD.
     pub(super) declared_at: i64,
     pub(super) json: Bytes,
+}
+
+impl ConversionKey {
+    /// Returns the key for converting an object to the version of `row`.
+    pub(super) fn new(row: &Resource, object: &Encoded) -> Self {
+        let declared_at = row.location.as_ref().map_or(0, |location| location.declared_at);
+        Self { version: row.api_version().into(), declared_at, json: object.json.bytes() }
+    }
 }
 
 type ConversionResult = Result<Arc<Encoded>, Status>;

@@ -109,6 +109,24 @@ impl Core {
         Ok(objects)
     }
 
+    /// Like [`Self::served`], but calls a conversion webhook even if its result is cached, and replaces that
+    /// result. The webhook may have been upgraded since.
+    pub(super) async fn served_uncached(
+        &self,
+        row: &Resource,
+        object: Arc<Encoded>,
+    ) -> Result<Vec<Arc<Encoded>>, Status> {
+        let key = ConversionKey::new(row, &object);
+        match &row.conversion {
+            Conversion::Webhook(webhook) if !codec::has_api_version(&key.json, &key.version) => {
+                let converted = self.call_conversion_webhook(row, webhook, &[&object]).await?;
+                self.conversions.insert(key, Arc::clone(converted.first().ok_or_else(lost)?));
+                Ok(converted)
+            }
+            _ => self.served(row, vec![object]).await,
+        }
+    }
+
     /// Converts the objects at the given indexes in place, using the cache or the webhook.
     async fn convert_in_place(
         &self,
@@ -117,12 +135,9 @@ impl Core {
         objects: &mut [Arc<Encoded>],
         places: Vec<usize>,
     ) -> Result<(), Status> {
-        let version: Arc<str> = row.api_version().into();
-        let declared_at = row.location.as_ref().map_or(0, |location| location.declared_at);
         let mut missing = Vec::new();
         for at in places {
-            let key =
-                ConversionKey { version: Arc::clone(&version), declared_at, json: objects[at].json.bytes() };
+            let key = ConversionKey::new(row, &objects[at]);
             match self.conversions.get(&key) {
                 Some(known) => objects[at] = known,
                 None => missing.push((at, key)),

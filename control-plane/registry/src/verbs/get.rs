@@ -23,7 +23,10 @@ pub(crate) async fn get(core: &Core, target: &Target, resource_version: &str) ->
     };
     let found = found.ok_or_else(|| Status::not_found(&row.group_resource(), &target.name))?;
     if row.is_custom() {
-        let served = core.served(&row, vec![found]).await?;
+        let served = match version {
+            None => core.served_uncached(&row, found).await?,
+            Some(_) => core.served(&row, vec![found]).await?,
+        };
         if let (Facet::Scale, Some(object)) = (facet, served.first())
             && let Some(path) = super::scale::missing_replicas(&row, &object.tree()?)
         {

@@ -77,8 +77,11 @@ async fn a_list_is_converted_with_one_call_and_then_remembered() {
         );
         assert_eq!((listed.items.len(), converter.calls()), (3, calls.to_vec()));
     }
-    world.registry.get(&boats("v1beta1", "a"), "").await.unwrap();
-    assert_eq!(converter.calls(), [0; 0]);
+    // Only a get without a resource version must show the webhook's current behavior.
+    for (version, calls) in [("0", &[][..]), ("", &[1])] {
+        world.registry.get(&boats("v1beta1", "a"), version).await.unwrap();
+        assert_eq!(converter.calls(), calls);
+    }
     sail(&world, "d").await;
     world.registry.list(&old, &ListOptions::default()).await.unwrap();
     assert_eq!(converter.calls(), [1]);
