@@ -7,7 +7,7 @@ use super::WriteRule::{
     self, AnnotationGeneration, AnyFinalizer, AnyLaterPrefix, ConditionalUpdate, CreateOnUpdate,
     DeletesEndpoints, FixedGeneration, Generation, Heartbeats, KeepsSystemObjects, LabelGeneration,
     LateGeneration, NoPropagation, ParsedWhole, Posts, Registration, ReturnsDeleted, StatusKeepsLabels,
-    StatusKeepsOwners, StatusOnly,
+    StatusKeepsOwners, StatusOnly, UnownedSpec,
 };
 use crate::strategy::{
     Immutable, SelectsNodes, Strategy, admission_policy, autoscaler, certificates, config, cronjob,
@@ -331,7 +331,8 @@ pub(super) static ROWS: &[Row] = &[
     cluster("certificates.k8s.io", "v1", "CertificateSigningRequest", "certificatesigningrequests")
         .strategy(&signing_request::SigningRequest)
         .short(&["csr"])
-        .subs(&[own("approval", WRITE), own("status", WRITE)]),
+        .subs(&[own("approval", WRITE), own("status", WRITE)])
+        .rules(&[UnownedSpec]),
     cluster("certificates.k8s.io", "v1", "ClusterTrustBundle", "clustertrustbundles")
         .strategy(&certificates::TrustBundle)
         .since(V1_37)

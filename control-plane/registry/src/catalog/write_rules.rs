@@ -40,6 +40,8 @@ pub(crate) enum WriteRule {
     StatusKeepsLabels,
     /// A status update does not change the owner references.
     StatusKeepsOwners,
+    /// Only a create sets the spec, and no field manager owns it.
+    UnownedSpec,
     /// Updates by nodes are heartbeats, which a large cluster batches.
     Heartbeats,
     /// A create by a node takes over the placeholder that reserves its name.
@@ -74,6 +76,12 @@ impl Resource {
     /// Whether the rule applies to this resource.
     pub(crate) fn has(&self, rule: WriteRule) -> bool {
         self.rules.contains(&rule)
+    }
+
+    /// Returns the top-level fields that a write of the main resource never owns, and that an update keeps.
+    pub(crate) fn unowned_fields(&self) -> impl Iterator<Item = &'static str> {
+        let spec = self.has(WriteRule::UnownedSpec).then_some("spec");
+        spec.into_iter().chain(self.has_status().then_some("status"))
     }
 
     /// Returns the action that a POST to this subresource runs.

@@ -79,6 +79,7 @@ impl Strategy for SigningRequest {
         set(object, &["status"], json!({}));
     }
 
+    /// Mutating admission cannot change the spec either.
     fn prepare_update(&self, _: Context<'_>, old: &Value, new: &mut Value) {
         copy(old, new, &["spec"]);
     }

@@ -92,10 +92,11 @@ pub(super) async fn create_object(
         let is_plain = !applied && draft.at("/metadata/managedFields").is_none();
         let mut apart = (is_plain && write.can_split(Operation::Create).await?).then(Unparsed::default);
         // Mutating admission sees the submitted status, although it is never owned and usually not stored.
-        let status = if row.has_status() { take(&mut draft, &["status"]) } else { None };
+        let unowned: Vec<_> =
+            row.unowned_fields().filter_map(|field| Some((field, take(&mut draft, &[field])?))).collect();
         write.track(None, &mut draft, apart.as_mut()).await?;
-        if let Some(status) = status {
-            set(&mut draft, &["status"], status);
+        for (field, value) in unowned {
+            set(&mut draft, &[field], value);
         }
         let mut mutated = write.mutate(Operation::Create, None, draft).await?;
         if ignores_status {

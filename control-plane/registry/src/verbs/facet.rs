@@ -90,14 +90,14 @@ impl Facet {
     /// it. Manifests exported from a cluster contain both the spec and the status.
     pub(super) fn restrict_applied(self, row: &Resource, object: &mut Value) {
         let (roots, metadata): (&[&str], &[&str]) = match self {
-            Self::Main if row.has_status() => (&["status"], &[]),
+            Self::Main => return row.unowned_fields().for_each(|field| _ = take(object, &[field])),
             Self::Status => (&["spec"], kept_by_status(row)),
             Self::EphemeralContainers | Self::Resize => (&["status"], &WRITTEN_WITH_STATUS),
             Self::Approval => {
                 take(object, &["status", "certificate"]);
                 (&["spec"], &[])
             }
-            Self::Main | Self::Scale | Self::Finalize => return,
+            Self::Scale | Self::Finalize => return,
         };
         roots.iter().for_each(|&root| _ = take(object, &[root]));
         metadata.iter().for_each(|&field| _ = take(object, &["metadata", field]));
@@ -117,9 +117,7 @@ impl Facet {
         match self {
             Self::Main => {
                 let mut new = body;
-                if row.has_status() {
-                    copy(old, &mut new, &["status"]);
-                }
+                row.unowned_fields().for_each(|field| copy(old, &mut new, &[field]));
                 Ok(new)
             }
             Self::Status => Ok(with_status(old, body)),

@@ -44,13 +44,15 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
     }
     let (kind, schema, versions) = (facet.kind(&row), facet.schema(&row), OtherVersions::new(core, &row));
     let patcher = Patcher { row: &row, target, options, facet, kind, schema, versions };
-    // An apply never owns the status through the main resource, but a new Node starts with it.
-    let mut initial_status = None;
+    // A new object starts with some fields that the apply does not own, such as the status of a Node.
+    let mut initial = Vec::new();
     if let PatchBody::Apply { object, .. } = &mut body {
         decode::check_applied(&patcher.kind, patcher.schema.as_ref(), object)?;
         metadata::identify(&row, target, object)?;
-        if facet == Facet::Main && row.strategy.creates_with_status() {
-            initial_status = object.get("status").cloned();
+        if facet == Facet::Main {
+            let fields =
+                row.unowned_fields().filter(|field| *field != "status" || row.strategy.creates_with_status());
+            initial.extend(fields.filter_map(|field| Some((field, object.get(field)?.clone()))));
         }
         facet.restrict_applied(&row, object);
         if options.field_manager.is_empty() {
@@ -84,8 +86,8 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
             return Err(Status::conflict(&row.group_resource(), &target.name, &why));
         }
         let mut object = patcher.applied(patcher.schema.as_ref(), None, object, *force)?;
-        if let Some(status) = &initial_status {
-            set(&mut object, &["status"], status.clone());
+        for (field, value) in &initial {
+            set(&mut object, &[field], value.clone());
         }
         decode::check(&patcher.kind, patcher.schema.as_ref(), &mut object, FieldValidation::Ignore)?;
         decode::to_stored(&row, &mut object);

@@ -42,6 +42,25 @@ async fn the_requester_is_set_by_the_server_and_immutable() {
 }
 
 #[tokio::test]
+async fn no_field_manager_owns_the_spec_of_a_request() {
+    let world = world().await;
+    world.create_at(&at(""), request("example.com/own", "dev")).await.unwrap();
+    for (name, manager, signer) in [("r", "second", "other"), ("s", "first", "own"), ("s", "second", "other")]
+    {
+        let mut object = request(&format!("example.com/{signer}"), "dev");
+        object["apiVersion"] = json!("certificates.k8s.io/v1");
+        object["kind"] = json!("CertificateSigningRequest");
+        object["metadata"] = json!({"name": name, "labels": {manager: "a"}});
+        let options = registry::WriteOptions { field_manager: manager.into(), ..World::strict() };
+        let body = PatchBody::Apply { object, force: false };
+        world.registry.patch(&world.caller, &at(name), body, &options).await.unwrap();
+        let stored = world.read(&at(name)).await.unwrap();
+        assert_eq!(stored["spec"]["signerName"], "example.com/own");
+        assert!(!stored["metadata"].to_string().contains("f:spec"), "{stored}");
+    }
+}
+
+#[tokio::test]
 async fn approval_requires_permission_for_the_signer() {
     let world = world().await;
     world.create_at(&at(""), request("example.com/own", "dev")).await.unwrap();
