@@ -23,6 +23,7 @@ pub async fn evaluate(
     if body.get("metadata").is_none_or(|m| !m.is_object()) {
         body["metadata"] = json!({"creationTimestamp": null});
     }
+    row.identify_body(&what.target(), &mut body)?;
     match row.kind.as_str() {
         "TokenReview" => identities::token_review(authenticator, body, &origin.annotations).await,
         "SelfSubjectReview" => Ok(identities::self_subject_review(requester, body)),

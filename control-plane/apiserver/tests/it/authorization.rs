@@ -186,6 +186,16 @@ async fn an_invalid_access_review_is_rejected_with_its_kind_and_field() {
 }
 
 #[tokio::test]
+async fn a_local_access_review_has_the_namespace_of_its_url() {
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let path = format!("{REVIEWS}/namespaces/default/localsubjectaccessreviews");
+    let spec = json!({"user": "ann", "resourceAttributes": {"verb": "get", "resource": "pods", "namespace": "default"}});
+    assert_eq!(admin.post(&path, &json!({"spec": spec})).await.json()["metadata"]["namespace"], "default");
+    assert_eq!(admin.post(&path, &json!({"metadata": {"namespace": "other"}, "spec": spec})).await.code, 400);
+}
+
+#[tokio::test]
 async fn an_access_review_needs_empty_metadata_and_unambiguous_selectors() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;

@@ -51,6 +51,14 @@ pub(super) fn identify(row: &Resource, target: &Target, object: &mut Value) -> R
     Ok(())
 }
 
+impl Resource {
+    /// Checks and completes the namespace and name of a body that is not stored, such as a review.
+    #[doc(hidden)]
+    pub fn identify_body(&self, target: &Target, body: &mut Value) -> Result<(), Status> {
+        identify(self, target, body)
+    }
+}
+
 /// Removes server-managed metadata from a new object.
 pub(super) fn clear_system_fields(object: &mut Value) {
     for field in SERVER_OWNED.into_iter().chain(["resourceVersion"]) {
