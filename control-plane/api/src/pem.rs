@@ -35,6 +35,11 @@ pub fn certificates(pem: &(impl AsRef<[u8]> + ?Sized)) -> impl Iterator<Item = C
     CertificateDer::pem_slice_iter(pem.as_ref()).map_while(Result::ok)
 }
 
+/// Like [`certificates`], but skips malformed blocks, as TLS clients do in a CA bundle.
+pub fn bundle(pem: &[u8]) -> impl Iterator<Item = CertificateDer<'static>> {
+    CertificateDer::pem_slice_iter(pem).flatten()
+}
+
 /// Returns each certificate in `pem` as a re-encoded PEM block.
 pub fn certificate_blocks(pem: &str) -> impl Iterator<Item = String> {
     certificates(pem).map(|der| encode("CERTIFICATE", &der))

@@ -31,7 +31,8 @@ const CA_BUNDLE: &str = "/spec/conversion/webhook/clientConfig/caBundle";
 /// Whether the conversion webhook's CA bundle is absent or contains a certificate.
 pub(crate) fn has_valid_ca_bundle(definition: &Value) -> bool {
     let bundle = STANDARD.decode(text(definition, CA_BUNDLE));
-    bundle.is_ok_and(|pem| pem.is_empty() || api::pem::certificates(&pem).next().is_some())
+    let is_certificate = |der: &[u8]| x509_parser::parse_x509_certificate(der).is_ok();
+    bundle.is_ok_and(|pem| pem.is_empty() || api::pem::bundle(&pem).any(|der| is_certificate(&der)))
 }
 
 /// The CustomResourceDefinition strategy.
@@ -157,5 +158,22 @@ fn stored_versions(object: &Value, causes: &mut Vec<Cause>) {
             "missing from spec.versions; {name} was previously a storage version, and must remain in spec.versions until a storage migration ensures no data remains persisted in {name} and removes {name} from status.storedVersions"
         );
         causes.push(Cause::invalid(format!("status.storedVersions[{at}]"), stored, &why));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ca_bundle_needs_one_block_that_is_a_certificate() {
+        let valid = key_pair::self_signed("a").unwrap().cert.pem();
+        let placeholder = api::pem::encode("CERTIFICATE", b"placeholder");
+        let malformed = "-----BEGIN CERTIFICATE-----\n!\n-----END CERTIFICATE-----\n";
+        for (pem, expected) in [(format!("{malformed}{placeholder}{valid}"), true), (placeholder, false)] {
+            let webhook = json!({"clientConfig": {"caBundle": STANDARD.encode(&pem)}});
+            let definition = json!({"spec": {"conversion": {"webhook": webhook}}});
+            assert_eq!(has_valid_ca_bundle(&definition), expected, "{pem}");
+        }
     }
 }
