@@ -26,6 +26,7 @@ pub(super) fn compile(schema: &Json, stored: bool) -> (Node, Vec<Cause>) {
         cardinality: Some(1),
         uncorrelatable: None,
         counts: true,
+        is_below_rules: false,
         depth: 0,
     };
     let node = compiler.visit(schema, schema, &of, &place);
@@ -56,6 +57,8 @@ struct SchemaPosition {
     /// Whether the errors and costs of rules at this position can make the CRD invalid. False inside `allOf`,
     /// whose rules take effect only when an object is written.
     counts: bool,
+    /// Whether an ancestor has rules.
+    is_below_rules: bool,
     depth: usize,
 }
 
@@ -64,6 +67,7 @@ impl SchemaPosition {
         Self {
             path,
             cardinality: cost::child_cardinality(self.cardinality, schema),
+            is_below_rules: self.is_below_rules || schema["x-kubernetes-validations"][0].is_object(),
             depth: self.depth + 1,
             ..self.clone()
         }
@@ -155,8 +159,16 @@ impl Compiler {
             // The rules of a field that its parent's type omits must be valid, although they never run.
             let known = object.and_then(|object| object.original_field(name));
             let is_resource = declared["x-kubernetes-embedded-resource"] == true;
-            let of = known.clone().unwrap_or_else(|| Arc::new(Schema::structural(declared, is_resource)));
+            let mut of = known.clone().unwrap_or_else(|| Arc::new(Schema::structural(declared, is_resource)));
             let below = place.child(node, format!("{}.properties[{name}]", place.path));
+            // In a resource's type, `kind`, `apiVersion` and the names are unbounded. As upstream, their
+            // declared bounds count only if no rule above them needs that type.
+            if of.form == Form::Text && !below.is_below_rules {
+                let own = Schema::structural(declared, false);
+                if own.form == Form::Text {
+                    of = Arc::new(own);
+                }
+            }
             let field = self.visit(property, declared, &of, &below);
             if known.is_some() && !field.is_empty() {
                 fields.insert(name.clone(), field);

@@ -354,3 +354,13 @@ fn a_rule_below_an_untyped_field_is_compiled_but_does_not_run() {
     assert_eq!(faults(&schema("other > 1")).len(), 1);
     assert!(causes(&schema("self > 1"), &json!({"open": {"a": 0}}), None).is_empty());
 }
+
+#[test]
+fn the_bound_of_a_name_limits_the_estimated_cost_unless_an_ancestor_has_rules() {
+    let rule = format!("self.matches('{}')", "a".repeat(200));
+    let name = json!({"type": "string", "maxLength": 63, "x-kubernetes-validations": [{"rule": rule}]});
+    let mut schema = json!({"type": "object", "properties": {"metadata": {"type": "object", "properties": {"name": name}}}});
+    assert_eq!(faults(&schema), [""; 0]);
+    schema["x-kubernetes-validations"] = json!([{"rule": "true"}]);
+    assert!(faults(&schema)[0].contains("estimated rule cost"));
+}
