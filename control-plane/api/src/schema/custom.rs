@@ -115,7 +115,9 @@ impl Compiler {
         let shape = self.shape(schema, in_open_list || preserves_unknown(schema), path)?;
         let null_element = match schema.get("default") {
             _ if schema["nullable"] == true => NullElement::Kept,
-            Some(default) if is_element(path) => NullElement::Defaulted(pruned(schema, default)),
+            Some(default) if is_element(path) => {
+                NullElement::Defaulted(default_at(path, schema, default, in_open_list))
+            }
             _ => NullElement::Pruned,
         };
         Ok(self.builder.element(shape, null_element))
@@ -180,7 +182,7 @@ impl Compiler {
                 doc: self.doc(property),
                 required: required.contains(name),
                 nullable: property["nullable"] == true,
-                default: property.get("default").map(|default| pruned(property, default)),
+                default: property.get("default").map(|default| default_at(path, property, default, false)),
                 ..plain_field(name, ty)
             });
         }
@@ -199,6 +201,36 @@ impl SchemaError {
     /// Creates an error at `path`.
     pub(super) fn at(path: &[String], what: &str) -> Self {
         Self { path: path.join("."), what: what.to_owned(), value: String::new() }
+    }
+}
+
+/// Returns the default to apply. Below a map, its unknown fields are dropped. Elsewhere they are kept, because
+/// they make the CRD invalid.
+fn default_at(path: &[String], schema: &Value, default: &Value, in_open_list: bool) -> Value {
+    let mut default = pruned(schema, default);
+    if path.iter().any(|step| step == "additionalProperties") {
+        drop_unknown(schema, &mut default, in_open_list);
+    }
+    default
+}
+
+fn drop_unknown(schema: &Value, value: &mut Value, in_open_list: bool) {
+    let is_open = in_open_list || preserves_unknown(schema) || schema["additionalProperties"].is_boolean();
+    match value {
+        Value::Array(items) => {
+            items.iter_mut().for_each(|item| drop_unknown(&schema["items"], item, is_open))
+        }
+        Value::Object(fields) => fields.retain(|name, value| {
+            if schema["x-kubernetes-embedded-resource"] == true && is_standard_field(name) {
+                return true;
+            }
+            let of = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
+            if of.is_object() {
+                drop_unknown(of, value, false);
+            }
+            of.is_object() || is_open
+        }),
+        _ => {}
     }
 }
 

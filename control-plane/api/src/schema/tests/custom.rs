@@ -175,3 +175,19 @@ fn a_label_of_an_embedded_resource_gets_its_default() {
     apply_defaults(&table, ty, &mut boat);
     assert_eq!(boat["inner"]["metadata"]["labels"], json!({"a": "1", "b": "2"}));
 }
+
+#[test]
+fn a_default_below_a_map_is_pruned() {
+    let open = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let sail =
+        json!({"type": "object", "properties": {"open": open}, "default": {"open": {"a": 1}, "unknown": 1}});
+    let mast = json!({"type": "object", "properties": {"sail": sail}, "default": {"unknown": 1}});
+    let schema =
+        json!({"type": "object", "properties": {"masts": {"type": "object", "additionalProperties": mast}}});
+    let gvk = GroupVersionKind::new("example.com", "v1", "Boat");
+    let table = Table::custom(&gvk, &schema).unwrap();
+    let mut boat = json!({"masts": {"fore": {}, "main": null}});
+    apply_defaults(&table, table.kind(&gvk).unwrap(), &mut boat);
+    let expected = json!({"sail": {"open": {"a": 1}}});
+    assert_eq!(boat["masts"], json!({"fore": expected, "main": expected}));
+}
