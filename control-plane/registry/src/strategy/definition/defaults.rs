@@ -61,7 +61,9 @@ impl Walk<'_> {
 
     /// Checks a default against its schema, and against its rules both when it is new and when it is kept.
     fn constraints(&mut self, schema: &Value) -> Vec<Cause> {
-        let Ok(validator) = Validator::new(schema) else { return Vec::new() };
+        let mut declared = schema.clone();
+        drop_implied_types(&mut declared);
+        let Ok(validator) = Validator::new(&declared) else { return Vec::new() };
         let mut found = validator.validate(&schema["default"], None);
         found.retain(|cause| cause.kind != CauseType::FieldValueDuplicate);
         for cause in &mut found {
@@ -78,6 +80,19 @@ impl Walk<'_> {
             }
         }
         found
+    }
+}
+
+/// As upstream, the default of an int-or-string may have any type, unless an `anyOf` lists the two types.
+fn drop_implied_types(schema: &mut Value) {
+    let Some(keywords) = schema.as_object_mut() else { return };
+    keywords.remove("x-kubernetes-int-or-string");
+    for (keyword, inner) in keywords {
+        match (keyword.as_str(), inner) {
+            ("properties", Value::Object(properties)) => properties.values_mut().for_each(drop_implied_types),
+            ("items" | "additionalProperties", inner) => drop_implied_types(inner),
+            _ => {}
+        }
     }
 }
 
@@ -118,4 +133,23 @@ fn metadata(default: &Value, steps: &[Option<&str>]) -> Vec<Cause> {
         decoding(&json!({"type": "object", "x-kubernetes-embedded-resource": true, "default": resource}));
     let why = |cause: &Cause| format!("must result in valid metadata: {}", cause.message);
     found.iter().map(|cause| Cause::invalid(HOLDER, default, &why(cause))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_of_an_int_or_string_is_checked_only_against_declared_types() {
+        let types = json!([{"type": "integer"}, {"type": "string"}]);
+        let implied = json!({"x-kubernetes-int-or-string": true, "default": 0.5});
+        for (field, is_valid) in [
+            (json!({"type": "array", "items": implied, "default": [true]}), true),
+            (json!({"x-kubernetes-int-or-string": true, "anyOf": types, "default": 0.5}), false),
+        ] {
+            let mut causes = Vec::new();
+            validate("", &json!({"type": "object", "properties": {"a": field}}), &mut causes);
+            assert_eq!(causes.is_empty(), is_valid, "{causes:?}");
+        }
+    }
 }
