@@ -56,7 +56,7 @@ pub fn strict_error(unknown: &[Unknown], earlier: &[String]) -> Option<String> {
 /// For custom resources only metadata is checked; the rest is left to a [`Validator`](super::Validator).
 /// Their whole floats become integers.
 pub fn check(table: &Table, ty: TypeId, value: &mut Value, prune: bool) -> Result<Vec<Unknown>, TypeError> {
-    walk(Walk { table, prune, keep_zeros: false, unknown: Vec::new() }, ty, value)
+    walk(Walk { table, prune, keep_zeros: false, drops_malformed: false, unknown: Vec::new() }, ty, value)
 }
 
 /// Like [`check`], but for an applied configuration. Zero values are kept, because they may override existing
@@ -67,7 +67,14 @@ pub fn check_applied(
     value: &mut Value,
     prune: bool,
 ) -> Result<Vec<Unknown>, TypeError> {
-    walk(Walk { table, prune, keep_zeros: true, unknown: Vec::new() }, ty, value)
+    walk(Walk { table, prune, keep_zeros: true, drops_malformed: false, unknown: Vec::new() }, ty, value)
+}
+
+/// Prunes a custom resource that may have been written under another schema. Also drops the malformed fields in
+/// the type and metadata of its embedded resources. Returns whether it dropped any field.
+pub fn prune_stored(table: &Table, ty: TypeId, value: &mut Value) -> bool {
+    let pruning = Walk { table, prune: true, keep_zeros: false, drops_malformed: true, unknown: Vec::new() };
+    walk(pruning, ty, value).is_ok_and(|unknown| !unknown.is_empty())
 }
 
 /// Checks only the structural limits of a custom resource, such as its nesting depth.
@@ -95,6 +102,8 @@ struct Walk<'t> {
     table: &'t Table,
     prune: bool,
     keep_zeros: bool,
+    /// Whether malformed fields in the type and metadata of embedded resources count as unknown.
+    drops_malformed: bool,
     unknown: Vec<Unknown>,
 }
 
@@ -181,7 +190,14 @@ impl Walk<'_> {
                 native: native || table.get(field.ty).is_native(),
             };
             let is_embedded_metadata = inner.native && !native && !matches!(place.path, Path::Root);
+            if self.drops_malformed && !native && !value.is_string() && self.is_type_field(ty, name) {
+                self.report(&path, false, &mut drop, name);
+                continue;
+            }
             match self.value(field.ty, value, &inner) {
+                Err(_) if is_embedded_metadata && self.drops_malformed => {
+                    self.drop_malformed(field.ty, value, &inner)
+                }
                 Err(why) if is_embedded_metadata => {
                     let cause = Cause::invalid(path.to_string(), value, &why.message);
                     return Err(message(format!("{}: {}", cause.field, cause.message)));
@@ -196,6 +212,25 @@ impl Walk<'_> {
             map.remove(&name);
         }
         Ok(())
+    }
+
+    /// Whether a field is the `apiVersion` or `kind` of a resource.
+    fn is_type_field(&self, ty: TypeId, name: &str) -> bool {
+        matches!(name, "apiVersion" | "kind")
+            && self.table.field(ty, "metadata").is_some_and(|field| self.table.get(field.ty).is_native())
+    }
+
+    /// Keeps the metadata fields that decode on their own. As upstream, metadata that is no object stays.
+    fn drop_malformed(&mut self, ty: TypeId, metadata: &mut Value, place: &FieldLocation<'_>) {
+        let Value::Object(fields) = metadata else { return };
+        for field in std::mem::take(fields) {
+            let mut single = Map::from_iter([field]);
+            if self.object(ty, &mut single, false, place).is_ok() {
+                fields.append(&mut single);
+            } else if self.unknown.len() < REPORTED_FIELDS_MAX {
+                self.unknown.push(Unknown { path: place.path.to_string() });
+            }
+        }
     }
 
     fn report(&mut self, path: &Path<'_>, preserve_unknown: bool, drop: &mut Vec<String>, name: &str) {

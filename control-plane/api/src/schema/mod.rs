@@ -28,7 +28,8 @@ mod values;
 pub(crate) use bounds::count_objects;
 pub(crate) use check::is_omitted;
 pub use check::{
-    TypeError, Unknown, cannot_be_handled, check, check_applied, check_custom_bounds, strict_error,
+    TypeError, Unknown, cannot_be_handled, check, check_applied, check_custom_bounds, prune_stored,
+    strict_error,
 };
 pub use custom::SchemaError;
 pub use defaults::apply_defaults;

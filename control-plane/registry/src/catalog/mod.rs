@@ -64,13 +64,13 @@ impl StorageLocation {
         Self { kind, prefix, selectable, declared: HashMap::new(), declared_at: 0, definition: None }
     }
 
-    /// Removes the fields of a custom resource that its API version does not declare. Returns whether there
-    /// were any. An object with malformed metadata is pruned only in part.
+    /// Removes the fields of a custom resource that its API version does not declare, and the malformed
+    /// metadata of its embedded resources. Returns whether there were any.
     pub(crate) fn prune(&self, object: &mut serde_json::Value) -> bool {
         let Some(schema) = self.declared.get(object["apiVersion"].as_str().unwrap_or_default()) else {
             return false;
         };
-        api::schema::check(schema.table(), schema.ty, object, true).is_ok_and(|unknown| !unknown.is_empty())
+        api::schema::prune_stored(schema.table(), schema.ty, object)
     }
 
     /// Whether the objects stored at this location contain secret data.

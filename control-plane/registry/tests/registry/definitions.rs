@@ -80,6 +80,23 @@ async fn a_field_that_is_removed_from_the_schema_is_pruned_on_reads() {
 }
 
 #[tokio::test]
+async fn a_field_that_becomes_an_embedded_resource_loses_its_malformed_metadata_on_reads() {
+    let world = world().await;
+    let (mut defined, target) = (world.define().await, boats("v1", "a"));
+    let cargo =
+        json!({"apiVersion": "v1", "kind": 1, "metadata": {"name": "a", "labels": {"a": 1}, "unknown": 1}});
+    world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff", "cargo": cargo}))).await.unwrap();
+    spec_fields(&mut defined, 0)["cargo"]["x-kubernetes-embedded-resource"] = json!(true);
+    world.merge(&definitions("boats.example.com"), json!({"spec": defined["spec"]})).await.unwrap();
+    let expected = json!({"apiVersion": "v1", "metadata": {"name": "a"}});
+    until("the pruning", async || {
+        world.read(&target).await.is_ok_and(|read| read["spec"]["cargo"] == expected)
+    })
+    .await;
+    world.merge(&target, json!({"spec": {"cargo": {"kind": "Raft"}}})).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_conversion_prunes_the_fields_that_its_target_version_lacks() {
     let world = world().await;
     let mut defined = definition();
