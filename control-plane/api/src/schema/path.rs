@@ -13,6 +13,8 @@ pub(super) enum Path<'a> {
     Key(&'a Path<'a>, &'a str),
     /// An entry of the parent map.
     Entry(&'a Path<'a>, &'a str),
+    /// Like `Entry`, but formatted as `parent[key]`.
+    Subscript(&'a Path<'a>, &'a str),
     /// An item of the parent list.
     Index(&'a Path<'a>, usize),
 }
@@ -37,7 +39,7 @@ impl<'a> Path<'a> {
     pub(super) fn fields(&self) -> String {
         match self {
             Path::Root => String::new(),
-            Path::Entry(parent, _) | Path::Index(parent, _) => parent.fields(),
+            Path::Entry(parent, _) | Path::Subscript(parent, _) | Path::Index(parent, _) => parent.fields(),
             Path::Key(parent, name) => match parent.fields() {
                 above if above.is_empty() => (*name).to_owned(),
                 above => format!("{above}.{name}"),
@@ -55,6 +57,7 @@ impl fmt::Display for Path<'_> {
             Path::Key(parent, name) | Path::Entry(parent, name) => {
                 write!(f, "{parent}.{}", reported_key(name))
             }
+            Path::Subscript(parent, key) => write!(f, "{parent}[{}]", reported_key(key)),
             Path::Index(parent, at) => write!(f, "{parent}[{at}]"),
         }
     }

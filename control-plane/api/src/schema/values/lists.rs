@@ -59,8 +59,8 @@ pub(super) fn duplicates(node: &Node, value: &Value, path: &Path<'_>, causes: &m
     match value {
         Value::Object(map) => {
             for (key, value) in map {
-                if let Some(of) = node.property(key).or(node.additional.as_deref()) {
-                    duplicates(of, value, &path.key(key), causes);
+                if let Some((of, path)) = child(node, path, key) {
+                    duplicates(of, value, &path, causes);
                 }
             }
         }
@@ -75,6 +75,14 @@ pub(super) fn duplicates(node: &Node, value: &Value, path: &Path<'_>, causes: &m
             }
         }
         _ => {}
+    }
+}
+
+/// Returns the schema and the path of a field or a map entry.
+fn child<'a>(node: &'a Node, path: &'a Path<'a>, key: &'a str) -> Option<(&'a Node, Path<'a>)> {
+    match node.property(key) {
+        Some(of) => Some((of, path.key(key))),
+        None => Some((node.additional.as_deref()?, Path::Subscript(path, key))),
     }
 }
 
@@ -106,8 +114,8 @@ pub(super) fn validate_embedded(node: &Node, value: &Value, path: &Path<'_>, cau
                 }
             }
             for (key, value) in map {
-                if let Some(of) = node.property(key).or(node.additional.as_deref()) {
-                    validate_embedded(of, value, &path.key(key), causes);
+                if let Some((of, path)) = child(node, path, key) {
+                    validate_embedded(of, value, &path, causes);
                 }
             }
         }

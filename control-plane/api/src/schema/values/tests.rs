@@ -52,6 +52,16 @@ fn error_messages_match_upstream() {
         ),
         (json!({"type": "object", "required": ["a"]}), json!({}), "spec.a: Required value"),
         (
+            json!({"additionalProperties": {"x-kubernetes-list-type": "set"}}),
+            json!({"a": [1, 1]}),
+            "spec[a][1]: Duplicate value: 1",
+        ),
+        (
+            json!({"additionalProperties": {"x-kubernetes-embedded-resource": true}}),
+            json!({"a": {"apiVersion": "v1"}}),
+            "spec[a].kind: Required value",
+        ),
+        (
             json!({"type": "array", "items": {"type": "object", "properties": {"a": {"type": "boolean"}}}}),
             json!([{"a": 1}]),
             r#"spec[0].a: Invalid value: "integer": spec[0].a in body must be of type boolean: "integer""#,
