@@ -33,7 +33,7 @@ fn node(schema: &Value, path: &mut Vec<String>, patterns: &RefCell<Patterns>) ->
         return Err(SchemaError::at(path, "the schema is nested too deeply"));
     }
     let number = |key: &str| schema[key].as_f64();
-    let count = |key: &str| schema[key].as_u64();
+    let count = |key: &str| schema[key].as_i64();
     let flag = |key: &str| schema[key] == true;
     let types = types(schema);
     let format = schema["format"].as_str().filter(|format| match types.as_slice() {

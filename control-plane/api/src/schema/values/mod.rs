@@ -39,17 +39,17 @@ struct Node {
     format: Option<String>,
     /// The pattern's source text and compiled form.
     pattern: Option<(String, crate::pattern::Regex)>,
-    min_length: Option<u64>,
-    max_length: Option<u64>,
+    min_length: Option<i64>,
+    max_length: Option<i64>,
     minimum: Option<f64>,
     exclusive_minimum: bool,
     maximum: Option<f64>,
     exclusive_maximum: bool,
     multiple_of: Option<f64>,
-    min_items: Option<u64>,
-    max_items: Option<u64>,
-    min_properties: Option<u64>,
-    max_properties: Option<u64>,
+    min_items: Option<i64>,
+    max_items: Option<i64>,
+    min_properties: Option<i64>,
+    max_properties: Option<i64>,
     one_of_values: Vec<Value>,
     required: Vec<String>,
     /// Sorted by name.
@@ -360,7 +360,7 @@ fn best_alternative(all: impl Iterator<Item = Findings>) -> (usize, Findings) {
 
 /// Validates a string. Only the first length or pattern error is reported.
 fn string(node: &Node, text: &str, value: &Value, path: &Path<'_>, found: &mut Findings) {
-    let length = || text.chars().count() as u64;
+    let length = || text.chars().count() as i64;
     let invalid = |why: String| Cause::invalid(path.to_string(), value, &format!("{path} in body {why}"));
     if let Some(max) = node.max_length.filter(|max| length() > *max) {
         found.add(Cause::too_long(path.to_string(), bound(max)));
@@ -419,7 +419,7 @@ fn items(node: &Node, list: &[Value], old: Option<&Value>, path: &Path<'_>, foun
             walk(of, item, before.of(at, item), &path.index(at), found);
         }
     }
-    let n = list.len() as u64;
+    let n = list.len() as i64;
     if let Some(min) = node.min_items.filter(|min| n < *min) {
         let why = format!("{path} in body should have at least {min} items");
         found.add(Cause::invalid(path.to_string(), &n.into(), &why));
@@ -436,7 +436,7 @@ fn properties(
     path: &Path<'_>,
     found: &mut Findings,
 ) {
-    let n = map.len() as u64;
+    let n = map.len() as i64;
     if let Some(min) = node.min_properties.filter(|min| n < *min) {
         let why = format!("{path} in body should have at least {min} properties");
         found.add(Cause::invalid(path.to_string(), &n.into(), &why));
@@ -461,8 +461,9 @@ fn properties(
     }
 }
 
-fn bound(max: u64) -> usize {
-    usize::try_from(max).unwrap_or(usize::MAX)
+/// Returns a maximum for an error message. A negative one, which rejects every value, is shown as 0.
+fn bound(max: i64) -> usize {
+    usize::try_from(max).unwrap_or(0)
 }
 
 #[cfg(test)]

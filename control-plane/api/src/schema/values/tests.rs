@@ -233,3 +233,11 @@ fn messages_about_a_status_update_are_relative_to_the_status() {
     assert_eq!(cause.field, "status.n");
     assert_eq!(cause.message, "Invalid value: 2: n in body should be less than or equal to 1");
 }
+
+#[test]
+fn a_negative_maximum_rejects_every_value() {
+    for (keyword, value) in [("maxLength", json!("")), ("maxItems", json!([])), ("maxProperties", json!({}))]
+    {
+        assert_eq!(faults(&json!({keyword: -1}), value, None).len(), 1, "{keyword}");
+    }
+}
