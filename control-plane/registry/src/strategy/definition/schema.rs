@@ -2,6 +2,7 @@
 //! pruning, defaults and merging know its type.
 
 use api::{
+    GroupVersionKind,
     schema::{CAUSES_MAX, Table, check, is_known_format, reported_key},
     status::Cause,
 };
@@ -89,7 +90,8 @@ pub(super) fn validate(path: &str, schema: &Value, has_status: bool, causes: &mu
         return;
     }
     // Report compilation errors only if no more specific error was found.
-    if let Err(why) = api::schema::Validator::new(schema) {
+    let kind = GroupVersionKind::new("example.com", "v1", "Kind");
+    if let Err(why) = api::schema::Validator::new(schema).and_then(|_| Table::custom(&kind, schema)) {
         let field = if why.path.is_empty() { path.to_owned() } else { format!("{path}.{}", why.path) };
         causes.push(Cause::invalid(field, &why.value.into(), &why.what));
         return;
@@ -596,5 +598,13 @@ mod tests {
         let mut found = Vec::new();
         unknown_formats(&json!({"type": "object", "format": "date", "anyOf": [{"format": "a"}]}), &mut found);
         assert_eq!(found, ["date", "a"]);
+    }
+
+    #[test]
+    fn a_schema_that_is_too_large_to_serve_is_rejected() {
+        let properties: Value = (0..60_000).map(|at| (format!("f{at}"), json!({"type": "string"}))).collect();
+        let mut causes = Vec::new();
+        validate("", &json!({"type": "object", "properties": properties}), false, &mut causes);
+        assert!(causes[0].message.ends_with("the schema is too large"), "{causes:?}");
     }
 }
