@@ -10,7 +10,8 @@
 //! | Info | 1 title, 2 version |
 //! | PathItem | 2 get, 3 put, 4 post, 5 delete, 6 options, 7 head, 8 patch |
 //! | Operation | 1 tags, 3 description, 5 operationId, 6 produces, 7 consumes, 8 parameters, 9 responses, 13 extensions |
-//! | Schema | 1 $ref, 2 format, 4 description, 5 default, 6-18 bounds, 19 required, 20 enum, 21 additionalProperties, 22 type, 23 items, 25 properties, 31 extensions |
+//! | Schema | 1 $ref, 2 format, 3 title, 4 description, 5 default, 6-18 bounds, 19 required, 20 enum, 21 additionalProperties, 22 type, 23 items, 25 properties, 29 externalDocs, 30 example, 31 extensions |
+//! | ExternalDocs | 1 description, 2 url |
 //! | Named… | 1 name, 2 value |
 //! | Any | 2 yaml |
 
@@ -116,6 +117,7 @@ fn named_schemas(out: &mut Writer, schemas: &Value) {
 fn schema(out: &mut Writer, value: &Value) {
     out.text(1, text(value, "$ref"));
     out.text(2, text(value, "format"));
+    out.text(3, text(value, "title"));
     out.text(4, text(value, "description"));
     if let Some(default) = value.get("default") {
         out.message(5, |out| any(out, default));
@@ -125,8 +127,12 @@ fn schema(out: &mut Writer, value: &Value) {
     for item in value["enum"].as_array().into_iter().flatten() {
         out.message(20, |out| any(out, item));
     }
-    if let Some(of) = value.get("additionalProperties").filter(|v| v.is_object()) {
-        out.message(21, |item| item.message(1, |out| schema(out, of)));
+    if let Some(of) = value.get("additionalProperties") {
+        out.message(21, |item| match of.as_bool() {
+            // A member of a `oneof` is written even if it is false.
+            Some(is_allowed) => item.integer(2, is_allowed.into()),
+            None => item.message(1, |out| schema(out, of)),
+        });
     }
     if let Some(kind) = value["type"].as_str() {
         out.message(22, |out| out.text(1, kind));
@@ -136,6 +142,15 @@ fn schema(out: &mut Writer, value: &Value) {
     }
     if let Some(properties) = value.get("properties") {
         out.message(25, |out| named_schemas(out, properties));
+    }
+    if let Some(docs) = value.get("externalDocs") {
+        out.message(29, |out| {
+            out.text(1, text(docs, "description"));
+            out.text(2, text(docs, "url"));
+        });
+    }
+    if let Some(example) = value.get("example") {
+        out.message(30, |out| any(out, example));
     }
     extensions(out, 31, value);
 }
@@ -198,4 +213,25 @@ fn text<'a>(value: &'a Value, key: &str) -> &'a str {
 
 fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
     value.as_object().into_iter().flat_map(Map::iter)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn annotations_and_boolean_additional_properties_are_encoded() {
+        for (keyword, expected) in [
+            (json!({"title": "t"}), &b"\x1a\x01t"[..]),
+            (json!({"additionalProperties": false}), b"\xaa\x01\x02\x10\x00"),
+            (json!({"externalDocs": {"url": "u"}}), b"\xea\x01\x03\x12\x01u"),
+            (json!({"example": 1}), b"\xf2\x01\x03\x12\x011"),
+        ] {
+            let mut out = Writer::default();
+            schema(&mut out, &keyword);
+            assert_eq!(out.finish(), expected, "{keyword}");
+        }
+    }
 }
