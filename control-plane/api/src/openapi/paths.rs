@@ -17,6 +17,8 @@ pub(super) struct Operation {
     pub(super) parameters: Vec<&'static Parameter>,
     pub(super) body: Body,
     pub(super) response_body: ResponseBody,
+    /// Whether the operation is on a custom resource, which upstream describes a little differently.
+    pub(super) is_custom: bool,
 }
 
 /// The type of a request body.
@@ -138,6 +140,7 @@ static ATTACH_PARAMETERS: &[&Parameter] = &[&CONTAINER, &STDERR, &STDIN, &STDOUT
 static FORWARD_PARAMETERS: &[&Parameter] = &[&PORTS];
 static EXEC_PARAMETERS: &[&Parameter] = &[&COMMAND, &CONTAINER, &STDERR, &STDIN, &STDOUT, &TTY];
 static READ_PARAMETERS: &[&Parameter] = &[&PRETTY];
+static CUSTOM_READ_PARAMETERS: &[&Parameter] = &[&PRETTY, &VERSION];
 
 /// Returns all operations of a resource.
 pub(super) fn operations(resource: &ResourceDoc<'_>) -> Vec<Operation> {
@@ -158,7 +161,7 @@ pub(super) fn operations(resource: &ResourceDoc<'_>) -> Vec<Operation> {
             }
             "create" | "deletecollection" => out.push(operation(resource, &collection, verb)),
             "get" | "update" | "patch" | "delete" => out.push(operation(resource, &item, verb)),
-            "watch" => out.extend(watches(resource, &root, &within)),
+            "watch" if !resource.table.is_custom() => out.extend(watches(resource, &root, &within)),
             _ => {}
         }
     }
@@ -197,6 +200,7 @@ pub(super) fn discovery(
         parameters: Vec::new(),
         body: Body::None,
         response_body: ResponseBody::Discovery(response_body),
+        is_custom: false,
     }
 }
 
@@ -269,6 +273,11 @@ fn connect(
 }
 
 impl Operation {
+    /// Returns the media types of a request body that is not a patch.
+    pub(super) fn body_types(&self) -> &'static [&'static str] {
+        if self.is_custom { &["application/json", "application/yaml"] } else { &["*/*"] }
+    }
+
     /// Sets the parameters to the path parameters followed by `parameters`.
     fn with_parameters(mut self, parameters: &'static [&'static Parameter]) -> Self {
         self.parameters = path_parameters(&self.path).chain(parameters.iter().copied()).collect();
@@ -277,20 +286,18 @@ impl Operation {
 }
 
 fn operation(resource: &ResourceDoc<'_>, path: &str, verb: &str) -> Operation {
-    let strategic = !resource.table.is_custom();
+    let is_custom = resource.table.is_custom();
+    let strategic = !is_custom;
     let (method, action, word, parameters, body, response_body) = match verb {
         "list" => ("get", "list", "list", LIST_PARAMETERS, Body::None, ResponseBody::List),
         "create" => ("post", "post", "create", WRITE_PARAMETERS, Body::Object, ResponseBody::Object),
         "deletecollection" => {
-            let parameters = DELETE_MANY_PARAMETERS;
-            (
-                "delete",
-                "deletecollection",
-                "deletecollection",
-                parameters,
-                Body::DeleteOptions,
-                ResponseBody::Status,
-            )
+            let (parameters, body) = if is_custom {
+                (LIST_PARAMETERS, Body::None)
+            } else {
+                (DELETE_MANY_PARAMETERS, Body::DeleteOptions)
+            };
+            ("delete", "deletecollection", "deletecollection", parameters, body, ResponseBody::Status)
         }
         "update" => ("put", "put", "replace", WRITE_PARAMETERS, Body::Object, ResponseBody::Object),
         "patch" => {
@@ -299,6 +306,7 @@ fn operation(resource: &ResourceDoc<'_>, path: &str, verb: &str) -> Operation {
         "delete" => {
             ("delete", "delete", "delete", DELETE_PARAMETERS, Body::DeleteOptions, ResponseBody::Status)
         }
+        _ if is_custom => ("get", "get", "read", CUSTOM_READ_PARAMETERS, Body::None, ResponseBody::Object),
         _ => ("get", "get", "read", READ_PARAMETERS, Body::None, ResponseBody::Object),
     };
     let scope = if resource.namespaced { "Namespaced" } else { "" };
@@ -318,6 +326,7 @@ fn operation(resource: &ResourceDoc<'_>, path: &str, verb: &str) -> Operation {
         parameters: path_parameters(path).chain(parameters.iter().copied()).collect(),
         body,
         response_body,
+        is_custom,
     }
 }
 
@@ -373,6 +382,7 @@ pub(super) fn successes(operation: &Operation) -> &'static [(&'static str, &'sta
     const GONE: [(&str, &str); 2] = [ALL[0], ALL[2]];
     match operation.action {
         "post" => &ALL,
+        "patch" if operation.is_custom => &ALL[..1],
         "put" | "patch" => &ALL[..2],
         "delete" => &GONE,
         _ => &ALL[..1],

@@ -86,7 +86,7 @@ fn write(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut Schema
         "tags": [operation.tag],
         "description": operation.description,
         "operationId": operation.id,
-        "consumes": consumes(operation.body),
+        "consumes": consumes(operation),
         "produces": produces(operation, resource),
         "parameters": parameters,
         "responses": responses(operation, resource, schemas),
@@ -112,8 +112,8 @@ fn produces(operation: &Operation, resource: &ResourceDoc<'_>) -> &'static [&'st
     }
 }
 
-fn consumes(body: Body) -> &'static [&'static str] {
-    match body {
+fn consumes(operation: &Operation) -> &'static [&'static str] {
+    match operation.body {
         Body::Patch { strategic: true } => &[
             "application/json-patch+json",
             "application/merge-patch+json",
@@ -123,7 +123,7 @@ fn consumes(body: Body) -> &'static [&'static str] {
         Body::Patch { strategic: false } => {
             &["application/json-patch+json", "application/merge-patch+json", "application/apply-patch+yaml"]
         }
-        Body::None | Body::Object | Body::DeleteOptions => &["*/*"],
+        Body::None | Body::Object | Body::DeleteOptions => operation.body_types(),
     }
 }
 

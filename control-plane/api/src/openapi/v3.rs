@@ -104,8 +104,8 @@ fn request_body(operation: &Operation, resource: &ResourceDoc<'_>, schemas: &mut
     let patch = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
     let (content_types, name): (&[&str], String) = match operation.body {
         Body::None => return None,
-        Body::Object => (&["*/*"], kind_schema(operation, resource, schemas)?),
-        Body::DeleteOptions => (&["*/*"], DELETE_OPTIONS.to_owned()),
+        Body::Object => (operation.body_types(), kind_schema(operation, resource, schemas)?),
+        Body::DeleteOptions => (operation.body_types(), DELETE_OPTIONS.to_owned()),
         Body::Patch { strategic } => {
             schemas.add_named(patch);
             let all: &[&str] = &[

@@ -242,3 +242,22 @@ fn extensions_are_spelled_out_and_a_list_has_its_declared_kind() {
     assert_eq!(new["com.example.v1.Boat"]["properties"]["port"]["anyOf"][1]["type"], "string");
     assert_eq!(new["com.example.v1.Fleet"][selectable], schema[selectable]);
 }
+
+#[test]
+fn the_operations_of_a_custom_resource_differ_from_built_in_ones_as_upstream() {
+    let table =
+        Table::custom(&GroupVersionKind::new("example.com", "v1", "Boat"), &json!({"type": "object"}))
+            .unwrap();
+    let (all, one) = ("/apis/example.com/v1/boats", "/apis/example.com/v1/boats/{name}");
+    let (old, new) = (v2::document(&[boats(&table)]), v3::group_document(&[boats(&table)]));
+    let (old, new) = (&old["paths"], &new["paths"]);
+    assert_eq!(old[all]["post"]["consumes"], json!(["application/json", "application/yaml"]));
+    assert!(new[one]["put"]["requestBody"]["content"]["application/yaml"].is_object());
+    assert!(new[all]["delete"]["requestBody"].is_null());
+    for paths in [old, new] {
+        assert!(paths[one]["get"]["parameters"].to_string().contains("resourceVersion"));
+        assert!(paths[one]["patch"]["responses"]["201"].is_null());
+        assert_eq!(paths[all]["delete"]["parameters"], paths[all]["get"]["parameters"]);
+        assert!(paths["/apis/example.com/v1/watch/boats"].is_null());
+    }
+}
