@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 
 use api::Status;
 use serde_json::{Value, json};
-use store_client::{Compare, KeyRange, Op, Revision};
+use store_client::{Compare, Op, Revision};
 
 use super::Core;
 use crate::{
     Resource, clock,
+    contract::Encoded,
     storage::{TxnExtras, codec},
     strategy::{
         claims::{Allocations, Claim, Claims},
@@ -57,13 +58,13 @@ impl Core {
             self.storage.catch_up().await?;
             claims.choose(&self.options, &self.allocations().await?, old, object)?;
         }
-        self.exchange(&own, &claims.of(object), object)
+        self.exchange(&own, &claims.of(object), object).await
     }
 
     /// Returns the transaction operations that release all of an object's cluster IPs and node ports.
-    pub(crate) fn release(&self, row: &Resource, object: &Value) -> Result<TxnExtras, Status> {
+    pub(crate) async fn release(&self, row: &Resource, object: &Value) -> Result<TxnExtras, Status> {
         match row.strategy.claims() {
-            Some(claims) => self.exchange(&claims.of(object), &BTreeSet::new(), object),
+            Some(claims) => Box::pin(self.exchange(&claims.of(object), &BTreeSet::new(), object)).await,
             None => Ok(TxnExtras::default()),
         }
     }
@@ -89,7 +90,7 @@ impl Core {
         })
     }
 
-    fn exchange(
+    async fn exchange(
         &self,
         before: &BTreeSet<Claim>,
         after: &BTreeSet<Claim>,
@@ -101,10 +102,35 @@ impl Core {
             side.compare.push(Compare::mod_revision(key.clone(), Revision(0)));
             side.ops.push(Op::put(key, codec::encode(&record(claim, holder))?));
         }
+        let addresses = self.cache_of("networking.k8s.io", "v1", "ipaddresses");
         for claim in before.difference(after) {
-            side.ops.push(Op::Delete { keys: KeyRange::Key(self.claim_key(claim)), prev_kv: false });
+            let stored = match (claim, &addresses) {
+                (Claim::Address(_), Some(cache)) => self.storage.read(cache, "", &claim.name()).await?,
+                _ => None,
+            };
+            match stored {
+                Some(stored) => side = side.and(self.delete_record(claim, &stored)?),
+                None => side.ops.push(Op::delete(self.claim_key(claim))),
+            }
         }
         Ok(side)
+    }
+
+    /// Returns the transaction operations that delete a stored allocation. An IPAddress with finalizers only
+    /// becomes terminating, and keeps its address reserved.
+    pub(super) fn delete_record(&self, claim: &Claim, stored: &Encoded) -> Result<TxnExtras, Status> {
+        let (key, mut record) = (self.claim_key(claim), stored.tree()?);
+        let compare = vec![Compare::mod_revision(key.clone(), Revision(stored.revision))];
+        let ops = if api::meta::finalizers(&record).next().is_none() {
+            vec![Op::delete(key)]
+        } else if api::meta::is_terminating(&record) {
+            Vec::new()
+        } else {
+            record["metadata"]["deletionTimestamp"] = clock::now().into();
+            record["metadata"]["deletionGracePeriodSeconds"] = 0.into();
+            vec![Op::put(key, codec::encode(&record)?)]
+        };
+        Ok(TxnExtras { compare, ops })
     }
 
     pub(super) fn claim_key(&self, claim: &Claim) -> bytes::Bytes {

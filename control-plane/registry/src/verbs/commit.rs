@@ -424,7 +424,7 @@ impl Write<'_> {
 
     /// Removes an object from the store and releases any cluster IPs and node ports that it holds.
     pub(super) async fn remove(&self, old: &Value, expected: i64, retry: bool) -> Result<Outcome, Status> {
-        let side = self.core.release(self.row, old)?;
+        let side = self.core.release(self.row, old).await?;
         let side = side.and(fence::txn_extras(self.core, self.options.fence.as_ref(), retry).await?);
         let key = self.key(old)?;
         let outcome = self.core.writer(self.caller, self.options.dry_run).delete(key, expected, side).await?;

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     Options, Snapshot, clock,
-    storage::codec,
+    storage::{TxnExtras, codec},
     strategy::{
         claims::{Allocations, Claim, Claims},
         rules::text,
@@ -68,9 +68,9 @@ impl Core {
             let is_ours = matches!(claim, Claim::Port(_))
                 || holder.labels.iter().any(|(key, value)| key == MANAGED_BY && value == ALLOCATOR);
             if is_ours && !wanted.contains(&claim) {
-                let key = self.claim_key(&claim);
-                let compare = vec![Compare::mod_revision(key.clone(), Revision(holder.revision))];
-                if self.write_if(compare, Op::delete(key)).await? && matches!(claim, Claim::Address(_)) {
+                let TxnExtras { compare, mut ops } = self.delete_record(&claim, holder)?;
+                let Some(deletion) = ops.pop() else { continue };
+                if self.write_if(compare, deletion).await? && matches!(claim, Claim::Address(_)) {
                     let address = holder.tree()?;
                     let parent =
                         |field: &str| address["spec"]["parentRef"][field].as_str().unwrap_or_default();

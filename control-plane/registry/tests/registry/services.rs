@@ -186,6 +186,22 @@ async fn repair_releases_unused_allocations() {
     assert_eq!(world.read(&event).await.unwrap()["reason"], "IPAddressNotAllocated");
 }
 
+#[tokio::test]
+async fn a_finalizer_keeps_an_address_reserved_after_its_service_is_deleted() {
+    let (world, address) = (world().await, at("ipaddresses", "10.96.0.77"));
+    let spec = json!({"clusterIP": address.name, "ports": ports()});
+    create_service(&world, "a", spec.clone()).await.unwrap();
+    world.merge(&address, json!({"metadata": {"finalizers": ["example.com/hold"]}})).await.unwrap();
+    world.delete("services", "a", Value::Null).await.unwrap();
+    assert!(api::meta::is_terminating(&world.read(&address).await.unwrap()));
+    assert_eq!(create_service(&world, "a", spec.clone()).await.unwrap_err().code, 422);
+    // The IPAddress now names a Service that has another address.
+    create_service(&world, "a", json!({"ports": ports()})).await.unwrap();
+    world.registry.repair_claims().await.unwrap();
+    world.merge(&address, json!({"metadata": {"finalizers": null}})).await.unwrap();
+    create_service(&world, "b", spec).await.unwrap();
+}
+
 async fn dual_stack_world() -> World {
     let service_cidrs = ["10.9.0.0/24", "fd00::/112"].map(|cidr| cidr.parse().unwrap()).into();
     let world = with_options(Options { service_cidrs, ..Options::default() }).await;
