@@ -7,8 +7,6 @@ use std::time::Duration;
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval at which a starting server logs its stage. A normal start finishes sooner.
 pub(crate) const START_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a server checks the cluster IP and node port allocations, as upstream.
-pub(crate) const ALLOCATION_REPAIR_INTERVAL: Duration = Duration::from_secs(180);
 /// Time allowed for a graceful stop. Draining requests and flushing the audit log can take 20 seconds.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -349,6 +349,16 @@ pub const PAST_VIEW_IDLE_MAX: Duration = Duration::from_secs(60);
 /// Interval between evictions of unused historical catalogs.
 pub const PAST_UPKEEP_INTERVAL: Duration = Duration::from_secs(30);
 
+/// How often a server checks the cluster IP and node port allocations, as upstream.
+pub const ALLOCATION_REPAIR_INTERVAL: Duration = Duration::from_secs(180);
+/// Minimum time between two repairs of the allocations, because each one parses every Service.
+pub const ALLOCATION_REPAIR_PAUSE: Duration = Duration::from_secs(1);
+/// Delay before a failed repair of the allocations is retried. It covers an election in the store.
+pub const ALLOCATION_REPAIR_RETRY: Duration = Duration::from_secs(5);
+/// Age at which an IPAddress whose Service does not exist is released, as upstream. A restore may create the
+/// IPAddress first.
+pub const ORPHANED_ADDRESS_GRACE: Duration = Duration::from_secs(60);
+
 /// Maximum number of unconfirmed evictions that a PodDisruptionBudget may list before it refuses more, as
 /// upstream. It bounds the object's size while the disruption controller is down.
 pub const DISRUPTED_PODS_MAX: usize = 2000;

@@ -1,6 +1,9 @@
 //! The public registry handle used by the transport layer.
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use api::{
     GroupVersionResource, Status,
@@ -361,22 +364,39 @@ impl Registry {
         Ok(cache.snapshot(0).revision())
     }
 
-    /// Repairs Service allocations, for example after manual edits: allocates the IPs and ports that Services
-    /// use, and releases the rest. Records Events about the affected Services.
+    /// Repairs Service allocations periodically, and whenever a client writes an IPAddress through this server.
+    /// A deleted IPAddress would let two Services get the same address. Never returns.
     #[boxed]
-    pub async fn repair_claims(&self) -> Result<(), Status> {
-        for event in self.repair_claims_unreported().await? {
+    pub async fn keep_claims_repaired(&self) {
+        let mut due = limits::ALLOCATION_REPAIR_INTERVAL;
+        loop {
+            _ = tokio::time::timeout(due, self.core.repair_requests.notified()).await;
+            due = self.repair_claims().await.unwrap_or_else(|why| {
+                tracing::debug!(%why, "cannot repair the allocations of Services");
+                limits::ALLOCATION_REPAIR_RETRY
+            });
+            tokio::time::sleep(limits::ALLOCATION_REPAIR_PAUSE).await;
+        }
+    }
+
+    /// Repairs Service allocations, for example after manual edits: allocates the IPs and ports that Services
+    /// use, and releases the rest. Records Events about the affected Services, and returns the time until
+    /// the next repair is due.
+    #[boxed]
+    pub async fn repair_claims(&self) -> Result<Duration, Status> {
+        let (events, due) = self.repair_claims_unreported().await?;
+        for event in events {
             let events = GroupVersionResource::new("", "v1", "events");
             let target = Target::new(events, api::meta::namespace(&event), "");
             // The Event may exist already, or its namespace may be terminating.
             _ = self.create(&Caller::server(), &target, event, &WriteOptions::default()).await;
         }
-        Ok(())
+        Ok(due)
     }
 
     /// Returns the Events instead of recording them, so that no admission webhook can delay the caller.
     #[boxed]
-    pub(crate) async fn repair_claims_unreported(&self) -> Result<Vec<Value>, Status> {
+    pub(crate) async fn repair_claims_unreported(&self) -> Result<(Vec<Value>, Duration), Status> {
         self.core.repair_claims().await
     }
 

@@ -66,7 +66,7 @@ pub(super) fn spawn(
         let emulation = upgrade::emulation::end(registry.clone(), version).boxed();
         let maintenance = futures::future::join3(
             stop.run_until_cancelled(emulation),
-            stop.run_until_cancelled(repair_allocations(&registry).boxed()),
+            stop.run_until_cancelled(registry.keep_claims_repaired()),
             presence.run(stop.clone()),
         );
         tokio::select! {
@@ -76,16 +76,6 @@ pub(super) fn spawn(
         }
         Ok(())
     });
-}
-
-/// Repairs Service allocations periodically. A deleted IPAddress would let two Services get the same address.
-async fn repair_allocations(registry: &Registry) {
-    loop {
-        tokio::time::sleep(crate::limits::ALLOCATION_REPAIR_INTERVAL).await;
-        if let Err(why) = registry.repair_claims().await {
-            tracing::debug!(%why, "cannot repair the allocations of Services");
-        }
-    }
 }
 
 async fn log_progress(progress: Progress, is_bootstrapped: CancellationToken, stop: CancellationToken) {

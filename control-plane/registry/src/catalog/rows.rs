@@ -6,8 +6,8 @@ use super::Action;
 use super::WriteRule::{
     self, AnnotationGeneration, AnyFinalizer, AnyLaterPrefix, ConditionalUpdate, CreateOnUpdate,
     DeletesEndpoints, FixedGeneration, Generation, Heartbeats, KeepsSystemObjects, LabelGeneration,
-    LateGeneration, NoPropagation, ParsedWhole, Posts, Registration, ReturnsDeleted, StatusKeepsLabels,
-    StatusKeepsOwners, StatusOnly, UnownedSpec,
+    LateGeneration, NoPropagation, ParsedWhole, Posts, RecordsAllocations, Registration, ReturnsDeleted,
+    StatusKeepsLabels, StatusKeepsOwners, StatusOnly, UnownedSpec,
 };
 use crate::strategy::{
     Immutable, SelectsNodes, Strategy, admission_policy, autoscaler, certificates, config, cronjob,
@@ -350,7 +350,10 @@ pub(super) static ROWS: &[Row] = &[
     cluster(NET, "v1", "IngressClass", "ingressclasses")
         .strategy(&Immutable(&["spec.controller"]))
         .rules(&[Generation]),
-    cluster(NET, "v1", "IPAddress", "ipaddresses").strategy(&misc::IpAddress).short(&["ip"]),
+    cluster(NET, "v1", "IPAddress", "ipaddresses")
+        .strategy(&misc::IpAddress)
+        .short(&["ip"])
+        .rules(&[RecordsAllocations]),
     namespaced(NET, "v1", "NetworkPolicy", "networkpolicies")
         .strategy(&networking::NetworkPolicy)
         .short(&["netpol"])

@@ -24,6 +24,8 @@ pub(crate) enum WriteRule {
     KeepsSystemObjects,
     /// Removing an object also deletes the Endpoints of the same name.
     DeletesEndpoints,
+    /// The objects record cluster IP allocations, which are repaired after each write.
+    RecordsAllocations,
     /// A PUT must specify the resource version.
     ConditionalUpdate,
     /// A PUT creates a missing object.

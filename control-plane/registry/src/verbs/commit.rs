@@ -394,14 +394,16 @@ impl Write<'_> {
             // Otherwise a delay longer than the Lease renewal interval would make every attempt fail.
             let fence = fence::txn_extras(self.core, self.options.fence.as_ref(), retry).await?;
             let side = side.clone().and(fence).and(cost);
-            match writer.put(key.clone(), expected, &admitted, lease, side.clone()).await {
+            let outcome = match writer.put(key.clone(), expected, &admitted, lease, side.clone()).await {
                 // `managedFields` repeats every key, which can double an object's size. As upstream, only an
                 // apply fails because of it.
                 Err(why) if why.is(Reason::RequestEntityTooLarge) && !self.applied => {
                     writer.put(key.clone(), expected, &admitted.without_managed_fields(), lease, side).await
                 }
                 outcome => outcome,
-            }
+            };
+            self.core.request_repair(self.row);
+            outcome
         };
         if is_exempt
             || self.options.dry_run
@@ -428,6 +430,7 @@ impl Write<'_> {
         let side = side.and(fence::txn_extras(self.core, self.options.fence.as_ref(), retry).await?);
         let key = self.key(old)?;
         let outcome = self.core.writer(self.caller, self.options.dry_run).delete(key, expected, side).await?;
+        self.core.request_repair(self.row);
         let is_removed = matches!(outcome, Outcome::Done { .. }) && !self.options.dry_run;
         if is_removed && self.row.has(WriteRule::DeletesEndpoints) {
             Box::pin(super::delete::delete_endpoints(self.core, self.caller, old)).await;

@@ -45,6 +45,8 @@ pub(crate) struct Core {
     pub(crate) past: past_state::Shared,
     /// The revision up to which CRD changes are reflected in the catalog, or -1 before the initial sync.
     pub(crate) followed: watch::Sender<i64>,
+    /// Wakes the repair of Service allocations.
+    pub(crate) repair_requests: tokio::sync::Notify,
 }
 
 /// Returns the storage location of node port allocations.
@@ -70,6 +72,7 @@ impl Core {
             plugin_states: States::default(),
             past: past_state::Shared::default(),
             followed: watch::Sender::new(-1),
+            repair_requests: Default::default(),
         }
     }
 

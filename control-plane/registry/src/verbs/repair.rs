@@ -1,9 +1,10 @@
 //! Reconciles the stored cluster IP and node port allocations with the Services. A Service and its
 //! allocations are written in one transaction, so they differ only after manual edits.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use api::{Status, meta};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 use store_client::{Compare, Op, Revision, Txn};
 
@@ -12,7 +13,9 @@ use super::{
     claims::{ALLOCATOR, IP_FAMILY, MANAGED_BY, record},
 };
 use crate::{
-    Options, Snapshot, clock,
+    Options, Resource, Snapshot,
+    catalog::WriteRule,
+    clock, limits,
     storage::{TxnExtras, codec},
     strategy::{
         claims::{Allocations, Claim, Claims},
@@ -21,13 +24,23 @@ use crate::{
 };
 
 impl Core {
-    /// Repairs the allocations. Returns Events about the affected Services and IPAddresses.
-    pub(crate) async fn repair_claims(&self) -> Result<Vec<Value>, Status> {
+    /// Requests a repair if a client has written an IPAddress. The writes of Services do not pass here.
+    pub(super) fn request_repair(&self, row: &Resource) {
+        if row.has(WriteRule::RecordsAllocations) {
+            self.repair_requests.notify_one();
+        }
+    }
+
+    /// Repairs the allocations. Returns Events about the affected Services and IPAddresses, and the time until
+    /// the next repair is due.
+    pub(crate) async fn repair_claims(&self) -> Result<(Vec<Value>, Duration), Status> {
+        let mut due = limits::ALLOCATION_REPAIR_INTERVAL;
         let services = api::GroupVersionResource::new("", "v1", "services");
-        let Some(row) = self.catalog.load().get(&services).cloned() else { return Ok(Vec::new()) };
+        let Some(row) = self.catalog.load().get(&services).cloned() else { return Ok((Vec::new(), due)) };
         let (Some(claims), Some(location)) = (row.strategy.claims(), row.location.as_ref()) else {
-            return Ok(Vec::new());
+            return Ok((Vec::new(), due));
         };
+        self.storage.catch_up().await?;
         // Read the allocations before the Services, so that the Service snapshot includes the owner of every
         // allocation.
         let allocations = self.allocations().await?;
@@ -68,25 +81,41 @@ impl Core {
             let is_ours = matches!(claim, Claim::Port(_))
                 || holder.labels.iter().any(|(key, value)| key == MANAGED_BY && value == ALLOCATOR);
             if is_ours && !wanted.contains(&claim) {
+                let address = holder.tree()?;
+                let parent = |field: &str| address["spec"]["parentRef"][field].as_str().unwrap_or_default();
+                let names_service = parent("group").is_empty() && parent("resource") == "services";
+                let has_parent = services.get(parent("namespace"), parent("name")).is_some();
+                let is_address = matches!(claim, Claim::Address(_));
+                if is_address
+                    && names_service
+                    && !has_parent
+                    && let Some(left) = grace_left(&address)
+                {
+                    due = due.min(left);
+                    continue;
+                }
                 let TxnExtras { compare, mut ops } = self.delete_record(&claim, holder)?;
                 let Some(deletion) = ops.pop() else { continue };
-                if self.write_if(compare, deletion).await? && matches!(claim, Claim::Address(_)) {
-                    let address = holder.tree()?;
-                    let parent =
-                        |field: &str| address["spec"]["parentRef"][field].as_str().unwrap_or_default();
-                    let has_parent = services.get(parent("namespace"), parent("name")).is_some();
+                if self.write_if(compare, deletion).await? && is_address {
                     let problem = if has_parent { "WrongReference" } else { "NotAllocated" };
                     events.push(event(&address, &claim, problem, "belonged to no Service; released"));
                 }
             }
         }
-        Ok(events)
+        Ok((events, due))
     }
 
     async fn write_if(&self, compare: Vec<Compare>, write: Op) -> Result<bool, Status> {
         let txn = Txn { compare, success: vec![write], failure: Vec::new() };
         Ok(self.storage.request(self.storage.kv.txn(txn)).await?.succeeded)
     }
+}
+
+/// Returns how much longer an IPAddress may wait for its Service to be created.
+fn grace_left(address: &Value) -> Option<Duration> {
+    let created: Timestamp = text(address, "/metadata/creationTimestamp").parse().ok()?;
+    let end = created.checked_add(limits::ORPHANED_ADDRESS_GRACE).ok()?;
+    end.duration_since(clock::timestamp()).try_into().ok()
 }
 
 fn is_in_range(options: &Options, allocations: &Allocations, claim: &Claim) -> bool {

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use registry::Options;
 use serde_json::{Value, json};
+use store_client::{Kv as _, Op, Txn};
 
 use crate::support::{World, at, names, service, with_options, world};
 
@@ -172,7 +173,13 @@ async fn repair_releases_unused_allocations() {
     let world = world().await;
     let stray = json!({"metadata": {"name": "10.96.0.77", "labels": {"ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"}},
         "spec": {"parentRef": {"resource": "services", "namespace": "d", "name": "gone"}}});
-    world.create("ipaddresses", stray).await.unwrap();
+    let mut stray = world.create("ipaddresses", stray).await.unwrap();
+    assert!(world.registry.repair_claims().await.unwrap().as_secs() <= 60);
+    assert_eq!(world.get("ipaddresses", "10.96.0.77").await.unwrap(), stray);
+    stray["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
+    stray["metadata"].as_object_mut().unwrap().remove("resourceVersion");
+    let aged = Op::put("/registry/networking.k8s.io/ipaddresses/10.96.0.77", stray.to_string());
+    world.kv.txn(Txn { success: vec![aged], ..Txn::default() }).await.unwrap();
     world.create("namespaces", json!({"metadata": {"name": "default"}})).await.unwrap();
     let created = create_service(&world, "a", json!({"ports": ports()})).await.unwrap();
     let ip = created["spec"]["clusterIP"].as_str().unwrap();
@@ -184,6 +191,17 @@ async fn repair_releases_unused_allocations() {
     let mut event = at("events", "10.96.0.77.ipaddressnotallocated");
     event.scope.namespace = "default".into();
     assert_eq!(world.read(&event).await.unwrap()["reason"], "IPAddressNotAllocated");
+}
+
+#[tokio::test]
+async fn a_deleted_address_is_restored_at_once() {
+    let (world, ip) = (world().await, "10.96.0.77");
+    create_service(&world, "a", json!({"clusterIP": ip, "ports": ports()})).await.unwrap();
+    world.delete("ipaddresses", ip, Value::Null).await.unwrap();
+    tokio::select! {
+        () = world.registry.keep_claims_repaired() => {}
+        () = crate::support::until("the repair", async || world.get("ipaddresses", ip).await.is_ok()) => {}
+    }
 }
 
 #[tokio::test]
