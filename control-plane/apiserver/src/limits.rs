@@ -253,6 +253,10 @@ pub const LIST_SEATS_MAX: usize = 10;
 /// Delay between reconciliations of objects that the server itself manages, to batch changes.
 pub const RECONCILE_PAUSE: Duration = Duration::from_millis(50);
 
+/// Interval at which the default FlowSchemas and priority levels are restored, as upstream. It leaves time to
+/// replace one, or to edit it and then turn off its automatic updates.
+pub const FLOW_DEFAULTS_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Maximum backoff before rereading objects that the server itself manages.
 pub const RECONCILE_READ_PAUSE_MAX: Duration = Duration::from_secs(1);
 

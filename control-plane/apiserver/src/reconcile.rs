@@ -33,6 +33,15 @@ pub async fn write_status(
     registry.update(&caller(), &target, object, &managed_by(manager)).await.map(drop)
 }
 
+/// Returns all objects of a resource, and the revision of the list.
+pub async fn list(registry: &Registry, resource: &GroupVersionResource) -> Result<(Vec<Value>, i64), Status> {
+    let scope = Scope { resource: resource.clone(), namespace: String::new() };
+    let listed = registry.list(&scope, &ListOptions::default()).await?;
+    let objects =
+        listed.items.iter().filter_map(|item| api::json::trusted::from_slice(&item.json.bytes()).ok());
+    Ok((objects.collect(), listed.revision))
+}
+
 /// Calls `act` with all objects of each resource: initially, after every change, and with backoff after a
 /// failure. Never returns.
 pub async fn run_loop<const N: usize, F: Future<Output = Result<(), Status>>>(
@@ -67,14 +76,10 @@ async fn reconcile_and_wait<const N: usize, F: Future<Output = Result<(), Status
 ) -> Result<(), Status> {
     let (mut objects, mut watches) = ([const { Vec::new() }; N], Vec::new());
     for (resource, objects) in resources.iter().zip(&mut objects) {
+        let revision;
+        (*objects, revision) = list(registry, resource).await?;
         let scope = Scope { resource: resource.clone(), namespace: String::new() };
-        let listed = registry.list(&scope, &ListOptions::default()).await?;
-        *objects = listed
-            .items
-            .iter()
-            .filter_map(|item| api::json::trusted::from_slice(&item.json.bytes()).ok())
-            .collect();
-        let from = WatchOptions { resource_version: listed.revision.to_string(), ..WatchOptions::default() };
+        let from = WatchOptions { resource_version: revision.to_string(), ..WatchOptions::default() };
         // Treat the end of a watch as a change, so that the loop lists and watches again. Otherwise, later
         // updates would be missed.
         watches.push(registry.watch(&scope, &from).await?.map(drop).chain(stream::iter([()])));

@@ -1,10 +1,10 @@
-//! Watches FlowSchemas and PriorityLevelConfigurations, reconciles the default objects, and sets each
+//! Watches FlowSchemas and PriorityLevelConfigurations, restores the default objects, and sets each
 //! FlowSchema's `Dangling` condition. Runs on every server; a server that loses a write conflict retries.
 
 use std::sync::Arc;
 
 use api::{GroupVersionResource, Status, meta, objects::Target};
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use registry::{
     Registry,
     flow_control::{self as defaults, AUTO_UPDATE, GROUP},
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::FlowControl;
-use crate::reconcile;
+use crate::{limits, reconcile};
 
 /// The field manager names that kube-apiserver uses for the default objects and for the `Dangling` condition.
 const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
@@ -23,25 +23,43 @@ const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
 pub async fn follow(flow_control: Arc<FlowControl>, registry: Registry, shutdown: CancellationToken) {
     let resources = ["flowschemas", "prioritylevelconfigurations"]
         .map(|plural| GroupVersionResource::new(GROUP, "v1", plural));
-    let (flow_control, registry, [of_schemas, of_levels]) = (&*flow_control, &registry, &resources);
+    let (flow_control, registry, [of_schemas, _]) = (&*flow_control, &registry, &resources);
     let act = |[schemas, levels]: [Vec<Value>; 2]| async move {
         flow_control.configure(&schemas, &levels);
-        let repairs = [
-            (of_levels, repairs(defaults::priority_levels(), &levels)),
-            (of_schemas, repairs(defaults::flow_schemas(), &schemas)),
-        ];
         let mut outcome = Ok(());
-        for (resource, objects) in repairs {
-            let written = join_all(objects.into_iter().map(|object| write(registry, resource, object))).await;
-            outcome = written.into_iter().fold(outcome, Result::and);
-        }
         let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         for schema in schemas.iter().filter_map(|schema| with_condition(schema, &levels, &now)) {
             outcome = outcome.and(reconcile::write_status(registry, of_schemas, CONSUMER, schema).await);
         }
         outcome
     };
-    shutdown.run_until_cancelled(Box::pin(reconcile::run_loop(registry, &resources, act))).await;
+    let both = join(reconcile::run_loop(registry, &resources, act), keep_defaults(registry));
+    shutdown.run_until_cancelled(Box::pin(both)).await;
+}
+
+/// Restores the default objects at startup and then periodically. Never returns.
+async fn keep_defaults(registry: &Registry) {
+    let mut backoff = limits::RECONCILE_RETRY.backoff();
+    loop {
+        let levels = restore(registry, "prioritylevelconfigurations", defaults::priority_levels()).await;
+        match levels.and(restore(registry, "flowschemas", defaults::flow_schemas()).await) {
+            Ok(()) => {
+                backoff.reset();
+                tokio::time::sleep(limits::FLOW_DEFAULTS_INTERVAL).await;
+            }
+            Err(why) => {
+                tracing::debug!(%why, "failed to restore the default flow control objects");
+                backoff.wait().await;
+            }
+        }
+    }
+}
+
+async fn restore(registry: &Registry, plural: &str, wanted: Vec<Value>) -> Result<(), Status> {
+    let resource = GroupVersionResource::new(GROUP, "v1", plural);
+    let (stored, _) = reconcile::list(registry, &resource).await?;
+    let writes = repairs(wanted, &stored).into_iter().map(|object| write(registry, &resource, object));
+    join_all(writes).await.into_iter().collect()
 }
 
 async fn write(registry: &Registry, resource: &GroupVersionResource, object: Value) -> Result<(), Status> {
@@ -129,6 +147,28 @@ mod tests {
                 .first()
                 .map(|one| (meta::annotation(one, AUTO_UPDATE).unwrap(), one["spec"]["x"].as_i64().unwrap()));
             assert_eq!(found, expected, "{metadata}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_deleted_default_returns_after_a_minute() {
+        let kv = Arc::new(store_client::memory::MemoryKv::new());
+        let registry = Registry::start(kv, Default::default(), CancellationToken::new()).await.unwrap();
+        registry.ready().await.unwrap();
+        let target = Target::new(GroupVersionResource::new(GROUP, "v1", "flowschemas"), "", "probes");
+        let exists_after = async |seconds| {
+            tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
+            registry.get(&target, "").await.is_ok()
+        };
+        let scenario = async {
+            assert!(exists_after(5).await);
+            registry.delete(&reconcile::caller(), &target, Value::Null, &Default::default()).await.unwrap();
+            assert!(!exists_after(45).await);
+            assert!(exists_after(20).await);
+        };
+        tokio::select! {
+            () = keep_defaults(&registry) => {}
+            () = scenario => {}
         }
     }
 }

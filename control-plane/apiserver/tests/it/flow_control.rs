@@ -45,7 +45,7 @@ async fn stall(cluster: &Cluster) -> TlsStream<TcpStream> {
 }
 
 #[tokio::test]
-async fn default_objects_are_created_and_restored() {
+async fn default_objects_are_created_and_not_restored_at_once() {
     let cluster = Cluster::start().await;
     wait_for_dangling(&cluster, "catch-all", "False").await;
     wait_for_dangling(&cluster, "system-nodes", "False").await;
@@ -68,11 +68,8 @@ async fn default_objects_are_created_and_restored() {
     );
     assert_eq!(admin.merge(&format!("{SCHEMAS}/system-nodes"), later).await.code, 200);
     assert_eq!(admin.delete(&format!("{LEVELS}/system")).await.code, 200);
-    wait_for("both to be as they were", async || {
-        read(&cluster, SCHEMAS, "system-nodes").await["spec"]["matchingPrecedence"] == 500
-            && read(&cluster, LEVELS, "system").await["spec"]["type"] == "Limited"
-    })
-    .await;
+    wait_for_dangling(&cluster, "system-nodes", "True").await;
+    assert_eq!(read(&cluster, SCHEMAS, "system-nodes").await["spec"]["matchingPrecedence"], 77);
 }
 
 #[tokio::test]
