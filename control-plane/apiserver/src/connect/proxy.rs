@@ -91,22 +91,23 @@ pub async fn service(
 ) -> Reply {
     let named = parse(&context.what.name)?;
     let service = get(context, "services", named.name).await?;
-    let ports = service.pointer("/spec/ports").and_then(Value::as_array).cloned().unwrap_or_default();
-    let wanted = ports.iter().find(|port| is_requested(port, named.port));
-    let wanted = wanted.ok_or_else(|| {
-        Status::unavailable(format!("no service port {:?} found for service {:?}", named.port, named.name))
+    let port_name = port_name(&service, named.port).ok_or_else(|| {
+        Status::unavailable(format!("no service port {} found for service {:?}", named.port, named.name))
     })?;
-    let port_name = wanted.get("name").and_then(Value::as_str).unwrap_or_default();
     let to = endpoint(context, named.name, port_name).await?;
     to_backend(nodes, context, path, request, &named, to).await
 }
 
-/// Whether a Service port matches the port in a proxy URL. An integer is always a number, never a name.
-fn is_requested(port: &Value, requested: &str) -> bool {
-    match requested.parse::<i64>() {
-        Ok(number) => port["port"] == number,
-        Err(_) => requested.is_empty() || port["name"] == requested,
-    }
+/// Returns the name of the endpoint port for the port in a proxy URL. An integer is always the number of a
+/// Service port. A name need not be in the Service, because manual endpoints can have other ports.
+fn port_name<'a>(service: &'a Value, requested: &'a str) -> Option<&'a str> {
+    let ports = &service["spec"]["ports"];
+    let port = match requested.parse::<i64>() {
+        Ok(number) => ports.as_array()?.iter().find(|port| port["port"] == number)?,
+        Err(_) if requested.is_empty() => &ports[0],
+        Err(_) => return Some(requested),
+    };
+    Some(port["name"].as_str().unwrap_or_default())
 }
 
 /// Returns a random ready endpoint that is a pod of the Service's namespace. Any other address would let the
@@ -271,13 +272,13 @@ mod tests {
     }
 
     #[test]
-    fn an_integer_selects_a_service_port_only_by_number() {
-        let port = serde_json::json!({"name": "8080", "port": 80});
+    fn only_an_integer_must_be_a_port_of_the_service() {
+        let service = serde_json::json!({"spec": {"ports": [{"name": "8080", "port": 80}]}});
         assert_eq!(
-            ["", "80", "8080", "web"].map(|text| is_requested(&port, text)),
-            [true, true, false, false]
+            ["", "80", "8080", "web"].map(|text| port_name(&service, text)),
+            [Some("8080"), Some("8080"), None, Some("web")]
         );
-        assert!(is_requested(&serde_json::json!({"name": "web", "port": 80}), "web"));
+        assert_eq!(["", "80"].map(|text| port_name(&Value::Null, text)), [Some(""), None]);
     }
 
     #[test]
