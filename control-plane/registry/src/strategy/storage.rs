@@ -270,8 +270,11 @@ impl Strategy for PersistentVolumeClaim {
             if text(old, "/spec/volumeName").is_empty() {
                 take(&mut spec, &["volumeName"]);
             }
-            // The default class may be assigned retroactively to a claim without one.
-            if old.pointer("/spec/storageClassName").is_none_or(Value::is_null) {
+            // A class may be assigned retroactively to a claim without one, unless its annotation names another.
+            if old["spec"]["storageClassName"].is_null()
+                && api::meta::annotation(old, key)
+                    .is_none_or(|class| new["spec"]["storageClassName"] == class)
+            {
                 take(&mut spec, &["storageClassName"]);
             }
             spec
