@@ -154,10 +154,6 @@ impl Strategy for PersistentVolume {
             }
         }
         one_of("spec.volumeMode", spec.get("volumeMode"), &["Block", "Filesystem"], causes);
-    }
-
-    /// Updates are exempt, so that volumes stored by earlier versions can still be bound and deleted.
-    fn validate_create(&self, object: &Value, causes: &mut Vec<Cause>) {
         const OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
         const TYPES: &str = "awsElasticBlockStore azureDisk azureFile cephfs cinder gcePersistentDisk glusterfs \
             iscsi nfs photonPersistentDisk quobyte rbd vsphereVolume";
