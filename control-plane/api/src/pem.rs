@@ -45,6 +45,11 @@ pub fn certificate_blocks(pem: &str) -> impl Iterator<Item = String> {
     certificates(pem).map(|der| encode("CERTIFICATE", &der))
 }
 
+/// Decodes the first private key in `pem` to DER.
+pub fn private_key(pem: &[u8]) -> Option<PrivateKeyDer<'static>> {
+    PrivateKeyDer::from_pem_slice(pem).ok()
+}
+
 /// Returns each private key in `pem` as a re-encoded PEM block.
 pub fn key_blocks(pem: &str) -> impl Iterator<Item = String> {
     PrivateKeyDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).map(|key| {

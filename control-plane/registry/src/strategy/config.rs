@@ -3,6 +3,7 @@
 use api::status::Cause;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value};
+use x509_parser::{der_parser::parse_der, public_key::PublicKey};
 
 use super::{
     Context, Selectable, Strategy,
@@ -130,10 +131,27 @@ fn check_key_pair(secret: &Value) -> Result<(), &'static str> {
     let der =
         api::pem::certificates(&chain).next().ok_or("failed to find any PEM data in certificate input")?;
     let (_, leaf) = x509_parser::parse_x509_certificate(&der).map_err(|_| "malformed certificate")?;
-    let key =
-        key_pair::from_pem(&String::from_utf8_lossy(&key)).map_err(|_| "failed to parse private key")?;
-    let is_match = key.public_key_raw() == &*leaf.public_key().subject_public_key.data;
+    // Signing needs 2048 bits, but a workload may use a smaller RSA key, so compare those without loading them.
+    let modulus = api::pem::private_key(&key).and_then(|key| rsa_modulus(key.secret_der()));
+    let is_match = if let Some(modulus) = modulus {
+        matches!(leaf.public_key().parsed(), Ok(PublicKey::RSA(public)) if public.modulus == modulus)
+    } else {
+        let key =
+            key_pair::from_pem(&String::from_utf8_lossy(&key)).map_err(|_| "failed to parse private key")?;
+        key.public_key_raw() == &*leaf.public_key().subject_public_key.data
+    };
     if is_match { Ok(()) } else { Err("private key does not match public key") }
+}
+
+/// Returns the modulus of an RSA private key. It is the second of at least nine fields in PKCS #1, which PKCS #8
+/// wraps in its third field.
+fn rsa_modulus(der: &[u8]) -> Option<Vec<u8>> {
+    let of_pkcs1 = |der: &[u8]| {
+        let (_, key) = parse_der(der).ok()?;
+        let [_, modulus, ..] = key.as_sequence().ok()?.get(..9)? else { return None };
+        Some(modulus.as_slice().ok()?.to_vec())
+    };
+    of_pkcs1(der).or_else(|| of_pkcs1(parse_der(der).ok()?.1.as_sequence().ok()?.get(2)?.as_slice().ok()?))
 }
 
 fn decoded(secret: &Value, key: &str) -> Option<Vec<u8>> {

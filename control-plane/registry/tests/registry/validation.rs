@@ -177,13 +177,16 @@ async fn only_an_event_with_a_time_may_be_about_a_cluster_scoped_object_in_kube_
 async fn a_tls_secret_gets_a_warning_unless_its_key_matches() {
     let world = world().await;
     let own = key_pair::self_signed("a").unwrap();
-    for (key, expected) in [
-        (own.signing_key.serialize_pem(), "accepts"),
-        (key_pair::generate().unwrap().serialize_pem(), "warns does not match"),
-        (String::from("text"), "warns failed to parse private key"),
+    let (certificate, small) = (own.cert.pem(), include_str!("rsa1024.pem"));
+    for (certificate, key, expected) in [
+        (certificate.as_str(), own.signing_key.serialize_pem(), "accepts"),
+        (&certificate, key_pair::generate().unwrap().serialize_pem(), "warns does not match"),
+        (small, small.into(), "accepts"),
+        (&certificate, small.into(), "warns does not match"),
+        (&certificate, String::from("text"), "warns failed to parse private key"),
     ] {
         let secret = json!({"metadata": {"generateName": "a"}, "type": "kubernetes.io/tls",
-            "stringData": {"tls.crt": own.cert.pem(), "tls.key": key}});
+            "stringData": {"tls.crt": certificate, "tls.key": key}});
         assert!(is_expected(&world.create_with("secrets", secret, &World::strict()).await, expected));
     }
 }
