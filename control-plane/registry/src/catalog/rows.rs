@@ -297,7 +297,7 @@ pub(super) static ROWS: &[Row] = &[
         .strategy(&event::Event { is_strict: true })
         .short(&["ev"])
         .stored_as("", "v1")
-        .rules(&[CreateOnUpdate, NoPropagation]),
+        .rules(&[CreateOnUpdate, NoPropagation, AnyLaterPrefix]),
     cluster("authentication.k8s.io", "v1", "SelfSubjectReview", "selfsubjectreviews").verbs(CREATE),
     cluster("authentication.k8s.io", "v1", "TokenReview", "tokenreviews").verbs(CREATE),
     namespaced(AUTHZ, "v1", "LocalSubjectAccessReview", "localsubjectaccessreviews").verbs(CREATE),

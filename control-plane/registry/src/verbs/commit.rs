@@ -290,6 +290,8 @@ impl Write<'_> {
         let is_kube = !self.row.has(WriteRule::AnyFinalizer);
         rules::metadata(strategy.name_rule(), is_kube, object, &mut causes);
         if let Some(old) = old {
+            // The name cannot change, and another API version may have accepted it, as for Events.
+            causes.retain(|cause| cause.field != "metadata.name");
             if self.row.has(WriteRule::AnyLaterPrefix) {
                 causes.retain(|cause| cause.field != "metadata.generateName");
             }

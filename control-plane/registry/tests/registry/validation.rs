@@ -174,6 +174,16 @@ async fn only_an_event_with_a_time_may_be_about_a_cluster_scoped_object_in_kube_
 }
 
 #[tokio::test]
+async fn an_event_with_a_legacy_name_can_be_updated_through_the_events_group() {
+    let world = world().await;
+    let event = json!({"metadata": {"generateName": "system:node."}, "involvedObject": {"namespace": "d"}});
+    let created = world.create("events", event).await.unwrap();
+    let resource = GroupVersionResource::new("events.k8s.io", "v1", "events");
+    let target = Target::new(resource, "d", api::meta::name(&created));
+    world.merge(&target, json!({"metadata": {"labels": {"a": "b"}}})).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_tls_secret_gets_a_warning_unless_its_key_matches() {
     let world = world().await;
     let own = key_pair::self_signed("a").unwrap();
