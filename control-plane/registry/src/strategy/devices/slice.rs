@@ -1,6 +1,6 @@
 //! Validates ResourceSlices, in which drivers publish their devices.
 
-use api::status::Cause;
+use api::{quantity::Quantity, status::Cause};
 use expressions::devices::{ENTRIES_MAX, VALUE_BYTES_MAX, is_version};
 use serde_json::{Value, json};
 
@@ -165,7 +165,7 @@ fn device(path: &str, device: &Value, causes: &mut Vec<Cause>) {
         if policy.is_object() && device["allowMultipleAllocations"] != true {
             causes.push(Cause::forbidden(path, "allowMultipleAllocations must be true"));
         } else if policy.is_object() {
-            request_policy(&path, policy, causes);
+            request_policy(&path, policy, quantity(&capacity["value"]).unwrap_or_default(), causes);
         }
     }
     for (path, taint) in list(&at("taints"), &device["taints"], TAINTS_MAX, causes) {
@@ -198,28 +198,72 @@ fn attribute(path: &str, value: &Value, causes: &mut Vec<Cause>) {
 }
 
 /// Validates a capacity `requestPolicy`, which defines how requested amounts are rounded up.
-fn request_policy(path: &str, policy: &Value, causes: &mut Vec<Cause>) {
-    let values = list(&format!("{path}.validValues"), &policy["validValues"], VALID_VALUES_MAX, causes);
-    let range = &policy["validRange"];
-    if range.is_object() && !values.is_empty() {
-        causes.push(Cause::forbidden(path, "exactly one policy can be specified"));
-    }
-    if (range.is_object() || !values.is_empty()) && policy["default"].is_null() {
-        causes.push(Cause::required(
+fn request_policy(path: &str, policy: &Value, capacity: Quantity, causes: &mut Vec<Cause>) {
+    let (values, range) = (&policy["validValues"], &policy["validRange"]);
+    match (values[0].is_null(), range.is_null(), quantity(&policy["default"])) {
+        (true, true, _) => {}
+        (false, false, _) => causes.push(Cause::forbidden(path, "exactly one policy can be specified")),
+        (_, _, None) => causes.push(Cause::required(
             format!("{path}.default"),
             "required when validValues or validRange is defined",
-        ));
+        )),
+        (false, true, Some(default)) => {
+            valid_values(&format!("{path}.validValues"), values, default, capacity, causes)
+        }
+        (true, false, Some(default)) => {
+            valid_range(&format!("{path}.validRange"), range, default, capacity, causes)
+        }
     }
-    if range.is_object() && range["min"].is_null() {
-        causes.push(Cause::required(format!("{path}.validRange.min"), "required when validRange is defined"));
+}
+
+fn valid_values(path: &str, values: &Value, default: Quantity, capacity: Quantity, causes: &mut Vec<Cause>) {
+    let mut earlier: Vec<Quantity> = Vec::new();
+    for (path, value) in list(path, values, VALID_VALUES_MAX, causes) {
+        let amount = quantity(value).unwrap_or_default();
+        if earlier.last().is_some_and(|last| *last > amount) {
+            causes.push(Cause::invalid(&path, value, "values must be sorted in ascending order"));
+        }
+        if amount > capacity {
+            causes.push(Cause::invalid(&path, value, "must not exceed the capacity"));
+        }
+        // As upstream, values that round up to the same integer are duplicates.
+        if earlier.iter().any(|other| other.units() == amount.units()) {
+            causes.push(Cause::duplicate(&path, value));
+        }
+        earlier.push(amount);
     }
-    if quantity(&range["step"]).is_some_and(|step| step.is_zero() || step.is_negative()) {
-        causes.push(Cause::invalid(
-            format!("{path}.validRange.step"),
-            &range["step"],
-            "must be greater than zero",
-        ));
+    if !earlier.contains(&default) {
+        causes.push(Cause::invalid(path, &json!(default.to_string()), "must contain the default"));
     }
+}
+
+fn valid_range(path: &str, range: &Value, default: Quantity, capacity: Quantity, causes: &mut Vec<Cause>) {
+    let [min, max, step] = ["min", "max", "step"].map(|field| quantity(&range[field]));
+    let Some(min) = min else {
+        return causes.push(Cause::required(format!("{path}.min"), "required when validRange is defined"));
+    };
+    let mut require = |holds: bool, field: &str, why: &str| {
+        causes.extend((!holds).then(|| Cause::invalid(format!("{path}.{field}"), &range[field], why)));
+    };
+    require(min <= capacity, "min", "must not exceed the capacity");
+    require(min <= default, "min", "must not exceed the default");
+    if let Some(max) = max {
+        require(max <= capacity, "max", "must not exceed the capacity");
+        require(max >= min.max(default), "max", "must not be less than min or the default");
+    }
+    let Some(step) = step else { return };
+    if step.units() <= 0 {
+        return require(false, "step", "must be greater than zero");
+    }
+    require(min.plus(step) <= capacity, "step", "one step from min must not exceed the capacity");
+    let is_on_step = |amount: Quantity| {
+        (i128::from(amount.units()) - i128::from(min.units())) % i128::from(step.units()) == 0
+    };
+    require(
+        is_on_step(default) && max.is_none_or(is_on_step),
+        "step",
+        "the default and max must be whole steps from min",
+    );
 }
 
 /// Validates the counter sets that a slice provides or a device consumes. `key` is the field with the set's
