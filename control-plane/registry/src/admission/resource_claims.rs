@@ -87,7 +87,7 @@ fn status_permission_errors(request: &Request<'_>, old: &Value, new: &Value) -> 
         && same(old.at("/status/reservedFor"), new.at("/status/reservedFor"));
     if !(keeps_binding || may("binding", "", "", "")) {
         let why = "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\", verb=\"update\" permission";
-        causes.push(Cause::forbidden("status", why));
+        causes.push(Cause::forbidden("status.allocation", why));
     }
     // Skip the per-driver permission checks if the claim has no allocation. Device status cannot exist
     // without one, and is removed along with it.

@@ -141,7 +141,10 @@ async fn an_empty_allocation_needs_the_binding_permission() {
     let mut world = world().await;
     create(&world, "resourceclaims", "c", requesting(json!({"deviceClassName": "gpu"}))).await.unwrap();
     world.caller = Caller { user: "driver".into(), ..Caller::default() };
-    refused(status(&world, json!({"allocation": {}})).await, "resourceclaims/binding");
+    refused(
+        status(&world, json!({"allocation": {}})).await,
+        "status.allocation: Forbidden: changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\"",
+    );
 }
 
 #[tokio::test]
