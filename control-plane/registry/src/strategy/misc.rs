@@ -81,6 +81,16 @@ impl Strategy for PriorityClass {
         );
     }
 
+    /// As upstream, an update may still make a system class the default.
+    fn validate_create(&self, object: &Value, causes: &mut Vec<Cause>) {
+        if api::meta::name(object).starts_with("system-") && object["globalDefault"] == true {
+            causes.push(Cause::forbidden(
+                "metadata.name",
+                "a system priority class cannot be created with globalDefault",
+            ));
+        }
+    }
+
     fn validate_update(&self, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
         if old.get("value") != new.get("value") {
             causes.push(Cause::forbidden("value", "may not be changed in an update."));

@@ -184,6 +184,17 @@ async fn an_event_with_a_legacy_name_can_be_updated_through_the_events_group() {
 }
 
 #[tokio::test]
+async fn a_system_priority_class_becomes_the_default_only_through_an_update() {
+    let (world, name) = (world().await, "system-cluster-critical");
+    let target =
+        Target::new(GroupVersionResource::new("scheduling.k8s.io", "v1", "priorityclasses"), "", name);
+    let class = |is_default: bool| json!({"metadata": {"name": name}, "value": 2_000_000_000, "globalDefault": is_default});
+    assert_eq!(world.create_at(&target, class(true)).await.unwrap_err().code, 422);
+    world.create_at(&target, class(false)).await.unwrap();
+    world.update_at(&target, class(true)).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_tls_secret_gets_a_warning_unless_its_key_matches() {
     let world = world().await;
     let own = key_pair::self_signed("a").unwrap();
