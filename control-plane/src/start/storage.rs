@@ -139,6 +139,8 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
         store::Tls::from_files(store::TlsFiles::new(cert, key, ca))?
     };
     store.in_memory = mode.is_in_memory();
+    // The servers of an in-memory cluster start together, so they need not ask for their predecessors.
+    store.replace_damaged = !store.in_memory;
     let history = options.history()?;
     store.history_retention = history.store_retention();
     let usual = if history.enabled { crate::limits::HISTORY_WINDOW_S } else { store.history_window_s };

@@ -1,6 +1,6 @@
 //! The request API of a member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -129,6 +129,17 @@ impl Handle {
     /// Whether this member is a learner (a non-voting member).
     pub fn is_learner(&self) -> bool {
         self.router.group.membership.is_learner()
+    }
+
+    /// Returns the voters of the last applied membership, or `None` in the middle of a change of voters.
+    /// [`status`](Self::status) lists a new voter earlier, while the quorum still depends on the old voters.
+    pub fn settled_voters(&self) -> Option<BTreeSet<MemberId>> {
+        self.router.group.membership.settled_voters()
+    }
+
+    /// Whether another member is known to have run. If so, it cannot start again with an empty log.
+    pub fn has_met(&self, id: MemberId) -> bool {
+        self.router.group.membership.has_met(id)
     }
 
     /// Waits until the state machine has applied all entries that were in the log at startup. Some may never

@@ -63,6 +63,12 @@ pub fn exists(directory: &Path) -> bool {
     directory.join(FILE).exists()
 }
 
+/// Maps the library's default cluster token to that of the commands, which is etcd's. A directory that one of
+/// them created or restored then opens with the defaults of the other.
+pub fn canonical_token(cluster_token: &str) -> &str {
+    if cluster_token == "kontiki" { "etcd-cluster" } else { cluster_token }
+}
+
 /// Derives the ID of an initial member.
 pub fn founder_id(cluster_token: &str, peer_url: &str) -> MemberId {
     MemberId(hash(&[cluster_token, peer_url]))

@@ -10,7 +10,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::Handle;
 use crate::auth::Caller;
-use crate::limits::{ANNOUNCE_TIMEOUT, PROMOTION_REQUEST_ATTEMPTS, PROMOTION_REQUEST_RETRY};
+use crate::limits::{
+    ANNOUNCE_INTERVAL, ANNOUNCE_TIMEOUT, PROMOTION_REQUEST_ATTEMPTS, PROMOTION_REQUEST_RETRY,
+};
 use crate::machine::command::Command;
 use crate::mvcc::alarms::{Alarm, PROMOTION_REQUEST};
 
@@ -180,6 +182,17 @@ impl<'a> Members<'a> {
         // Run in a separate task, so that the replacement completes even if the damaged member cancels its
         // request midway.
         in_task(async move { replace(&handle, damaged, peer_url).await }).await
+    }
+
+    /// Waits until this member has caught up and is one of at least `voters_min` voters. Its promotion is then
+    /// committed, so the quorum no longer depends on every previous voter.
+    pub(crate) async fn until_voter(self, voters_min: usize) {
+        let (member, id) = (self.member, self.member.member_id());
+        let votes =
+            || member.raft().settled_voters().is_some_and(|all| all.contains(&id) && all.len() >= voters_min);
+        while !(member.is_ready() && votes()) {
+            tokio::time::sleep(ANNOUNCE_INTERVAL).await;
+        }
     }
 
     fn find(self, id: MemberId) -> Result<(Member, bool), MembershipError> {

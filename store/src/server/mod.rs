@@ -62,6 +62,9 @@ impl Server {
     /// Opens the data directory, joins its cluster, and listens on the configured addresses. Returns once the
     /// member is running. Requests wait until it is [ready](Handle::ready), which needs a quorum.
     ///
+    /// An in-memory member that restarts is replaced by a new one. In that case, this function also waits
+    /// until the new member votes, after which the next member can be restarted.
+    ///
     /// # Errors
     ///
     /// Fails if the options are invalid, an address or the directory is in use, the data is damaged, or the
@@ -122,6 +125,13 @@ impl Server {
         let is_new = !machine.has_position()?;
         let may_found = bootstrap::is_bootstrap_start(&options) && is_new;
         let identity = bootstrap::identify(&options, dial, is_new).await?;
+        let successor = match options.in_memory && is_new && options.replace_damaged {
+            true => replace_damaged::replace_restarted(&options, dial, identity).await?,
+            false => None,
+        };
+        let identity = successor.as_ref().map_or(identity, |successor| successor.identity);
+        // A member whose caller serves the peer routes cannot catch up before this function returns.
+        let awaits_vote = successor.is_some_and(|new| new.will_vote) && !listeners.peer.is_empty();
         // If this member's ID is not the one derived for an initial member, an existing cluster assigned it.
         let has_bootstrapped = may_found && bootstrap::is_founder(&options, &identity);
         let peer_tls = peer_certificates.as_ref().map(|certificates| certificates.for_peers());
@@ -181,7 +191,7 @@ impl Server {
         .listen(&tasks, listeners)?;
         bootstrap::bootstrap_cluster(&handle).await?;
         background::start_upgrades(&tasks, &handle, has_bootstrapped);
-        Ok(Self {
+        let server = Self {
             handle,
             has_bootstrapped,
             peer_routes,
@@ -189,7 +199,23 @@ impl Server {
             tasks,
             _lock: lock,
             _scratch: scratch,
-        })
+        };
+        if awaits_vote { server.until_voter(1).await } else { Ok(server) }
+    }
+
+    /// Waits until the member is one of at least `voters_min` voters, or returns the error that stopped it.
+    pub(crate) async fn until_voter(self, voters_min: usize) -> Result<Self, Error> {
+        tokio::select! {
+            () = self.handle.members().until_voter(voters_min) => return Ok(self),
+            _ = self.tasks.first_exit() => {}
+        }
+        self.stop().await?;
+        Err(Error::Task { detail: "the member stopped before it became a voter".to_owned() })
+    }
+
+    /// Runs a task until the member stops.
+    pub(crate) fn spawn(&self, name: &'static str, task: background::Task) {
+        background::spawn(&self.tasks, &self.handle, name, task);
     }
 
     /// Returns a handle for reading, writing and watching through this member.

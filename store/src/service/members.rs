@@ -7,6 +7,7 @@ use tonic::{Request, Response, Status};
 use super::{Api, GrpcResult, error};
 use crate::member::Verdict;
 use crate::member::background::reverted_logs::LAST_INDEX;
+use crate::member::bootstrap::replace_damaged::MET;
 use crate::mvcc::Revisions;
 
 impl Api {
@@ -24,7 +25,11 @@ impl pb::members_server::Members for Api {
     async fn level(&self, request: Request<pb::LevelRequest>) -> GrpcResult<pb::LevelResponse> {
         self.check_cluster(request.into_inner().cluster_id)?;
         let mut response = Response::new(pb::LevelResponse { known: self.handle.machine().known_level().0 });
-        response.metadata_mut().insert(LAST_INDEX, self.handle.raft().status().last_index.0.into());
+        let (raft, status) = (self.handle.raft(), self.handle.raft().status());
+        response.metadata_mut().insert(LAST_INDEX, status.last_index.0.into());
+        for id in status.members.keys().filter(|id| raft.has_met(**id)) {
+            response.metadata_mut().append(MET, id.0.into());
+        }
         Ok(response)
     }
 

@@ -56,6 +56,19 @@ impl Membership {
             && self.consensus.members().get(&self.consensus.id).is_some_and(|(_, votes)| !votes)
     }
 
+    /// Returns the voters of the applied membership, unless that is a joint configuration.
+    pub(crate) fn settled_voters(&self) -> Option<BTreeSet<MemberId>> {
+        match self.consensus.machine.position().membership.voters.as_slice() {
+            [voters] => Some(voters.iter().copied().map(MemberId).collect()),
+            _ => None,
+        }
+    }
+
+    /// Whether this member has recorded an incarnation of the member `id`.
+    pub(crate) fn has_met(&self, id: MemberId) -> bool {
+        self.incarnations.has_met(id)
+    }
+
     pub(super) async fn add_learner(&self, id: MemberId, member: Member) -> Result<Outcome, Refusal> {
         if let Some((known, _)) = self.consensus.members().get(&id) {
             if *known == member {

@@ -43,7 +43,8 @@ pub use backups::remove_unfinished as remove_unfinished_backup;
 /// A member's background tasks.
 pub type Tasks = TaskSet<Error>;
 
-type Task = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
+/// A background task.
+pub type Task = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
 /// Starts all background tasks except the one started by [`start_upgrades`]. They exit when the member
 /// stops.
@@ -130,7 +131,7 @@ async fn stop_if_unreadable(member: Handle) -> Result<(), Error> {
 }
 
 /// Stops the member once a quorum confirms its removal. The member has to poll its peers, because the leader
-/// sends nothing to removed members.
+/// sends nothing to removed members. Also stops an initial member whose peers run another cluster.
 async fn stop_if_removed(member: Handle) -> Result<(), Error> {
     let mut leadership = member.leadership();
     loop {
@@ -141,5 +142,6 @@ async fn stop_if_removed(member: Handle) -> Result<(), Error> {
         if leadership.borrow().leader.is_none() && bootstrap::is_removed(&member).await {
             return Err(Error::Removed);
         }
+        bootstrap::check_can_bootstrap(&member).await?;
     }
 }

@@ -5,6 +5,9 @@
 //! | an identity | | resumes with that identity |
 //! | none | new | bootstraps the cluster or, if it already exists, adopts the ID registered for its peer URL |
 //! | none | existing | requests the ID registered for its peer URL |
+//!
+//! A member with the state `new` whose peers run a different cluster joins it if it was added there, and
+//! otherwise fails. It could never reach a quorum of its own.
 
 pub mod replace_damaged;
 
@@ -36,6 +39,7 @@ pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Ide
     if options.in_memory {
         options.validate_founding()?;
         return match options.cluster_state {
+            ClusterState::New if is_new && options.replace_damaged => first_identity(peers).await,
             ClusterState::New => Ok(founder(options)),
             ClusterState::Existing => join(peers).await,
         };
@@ -45,13 +49,13 @@ pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Ide
     let Some(record) = identity::read(directory).map_err(|error| refuse(error.to_string()))? else {
         options.validate_founding()?;
         let new = match options.cluster_state {
-            ClusterState::New => registered_identity(peers).await.unwrap_or_else(|| founder(options)),
+            ClusterState::New => first_identity(peers).await?,
             ClusterState::Existing => join(peers).await?,
         };
         identity::write(directory, new, &options.cluster_token).map_err(|error| refuse(error.to_string()))?;
         return Ok(new);
     };
-    if record.cluster_token != options.cluster_token {
+    if identity::canonical_token(&record.cluster_token) != identity::canonical_token(&options.cluster_token) {
         let (found, requested) = (&record.cluster_token, &options.cluster_token);
         return Err(refuse(format!("it belongs to cluster {found:?}, not {requested:?}")));
     }
@@ -61,7 +65,7 @@ pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Ide
     }
     // This member started as an initial member but never heard from its peers. The cluster may already exist
     // and may have registered a replacement for this member.
-    match registered_identity(peers).await {
+    match registered_identity(options, &survey(peers).await) {
         Some(known) if known != own => {
             tracing::warn!(old = %own.id, new = %known.id, "the cluster already exists and has a different ID for this member");
             let changed = set_aside::remove_content(&directory.join(data_dir::RAFT))
@@ -98,7 +102,7 @@ async fn join(peers: Peers<'_>) -> Result<Identity, Error> {
     let mut last = "no other member is configured".to_owned();
     for _ in 0..JOIN_ATTEMPTS {
         for url in peers.options.members.values().filter(|url| *url != own_url) {
-            match timeout(JOIN_TIMEOUT, fetch_identity(peers, url, true)).await {
+            match timeout(JOIN_TIMEOUT, fetch_identity(peers, url)).await {
                 Ok(Ok(Some(identity))) => return Ok(identity),
                 Ok(Ok(None)) => last = format!("{url} has no member with peer URL {own_url}; add it first"),
                 Ok(Err(detail)) => last = format!("{url}: {detail}"),
@@ -109,31 +113,97 @@ async fn join(peers: Peers<'_>) -> Result<Identity, Error> {
     Err(Error::Join { detail: last })
 }
 
+/// A peer's view of its cluster.
+struct View<'a> {
+    url: &'a str,
+    cluster_id: u64,
+    members: Vec<pb::Member>,
+}
+
+/// Returns the views of the other initial members that respond.
+async fn survey(peers: Peers<'_>) -> Vec<View<'_>> {
+    let others = peers.options.members.values().filter(|url| **url != peers.options.peer_url);
+    // Use serializable reads, because there may be no quorum or leader yet.
+    let views = others.map(|url| view(peers, url, false));
+    join_all(views).await.into_iter().flatten().collect()
+}
+
+async fn view<'a>(peers: Peers<'_>, url: &'a str, linearizable: bool) -> Option<View<'a>> {
+    let listed = timeout(CLUSTER_PROBE_TIMEOUT, list_members(peers, url, linearizable)).await;
+    let (cluster_id, members) = listed.ok()?.ok()?;
+    Some(View { url, cluster_id, members })
+}
+
+/// Determines the identity of a member without data whose cluster state is `new`.
+async fn first_identity(peers: Peers<'_>) -> Result<Identity, Error> {
+    let (options, views) = (peers.options, survey(peers).await);
+    let Some(other) = other_cluster(peers, &views).await else {
+        return Ok(registered_identity(options, &views).unwrap_or_else(|| founder(options)));
+    };
+    // A member has no name until it starts.
+    match own_entry(options, &other.members).filter(|member| member.name.is_empty()) {
+        Some(added) => Ok(Identity { id: MemberId(added.id), cluster_id: other.cluster_id }),
+        None => Err(cannot_bootstrap(&other)),
+    }
+}
+
+/// Returns the cluster that the peers run with a quorum, unless one of them shares this member's initial
+/// cluster.
+async fn other_cluster<'a>(peers: Peers<'_>, views: &[View<'a>]) -> Option<View<'a>> {
+    let own = founder(peers.options).cluster_id;
+    if views.iter().any(|view| view.cluster_id == own) {
+        return None;
+    }
+    join_all(views.iter().map(|other| view(peers, other.url, true))).await.into_iter().flatten().next()
+}
+
+fn cannot_bootstrap(other: &View<'_>) -> Error {
+    let View { url, cluster_id, .. } = other;
+    let detail = format!(
+        "this member is configured to create a cluster, but {url} already runs cluster {cluster_id:x}. To join \
+         it, add this member there, and start it with an empty data directory and the cluster state `existing`"
+    );
+    Error::Join { detail }
+}
+
+/// Fails if this member is still waiting for its first election, while its peers run another cluster. They
+/// may have been unreachable when it started.
+pub async fn check_can_bootstrap(member: &Handle) -> Result<(), Error> {
+    let options = member.options();
+    let is_waiting = options.cluster_state == ClusterState::New
+        && is_founder(options, &member.identity())
+        && member.raft().status().last_index.0 == 0;
+    if !is_waiting {
+        return Ok(());
+    }
+    let other = other_cluster(member.peers(), &survey(member.peers()).await).await;
+    other.map_or(Ok(()), |other| Err(cannot_bootstrap(&other)))
+}
+
 /// Returns the identity registered for this member's peer URL, as reported by the other initial members, if
 /// the cluster already exists. If this member lost its disk and was replaced, the result is the replacement's
 /// identity, and the original ID is no longer valid.
-async fn registered_identity(peers: Peers<'_>) -> Option<Identity> {
-    let founder = founder(peers.options);
-    let others = peers.options.members.values().filter(|url| **url != peers.options.peer_url);
-    // Use serializable reads, because there may be no quorum or leader yet.
-    let requested = others.map(|url| timeout(CLUSTER_PROBE_TIMEOUT, fetch_identity(peers, url, false)));
-    let responses = join_all(requested).await.into_iter().filter_map(|response| response.ok()?.ok()?);
+fn registered_identity(options: &Options, views: &[View<'_>]) -> Option<Identity> {
+    let founder = founder(options);
+    let ours = views.iter().filter(|view| view.cluster_id == founder.cluster_id);
+    let ids = ours.filter_map(|view| Some(MemberId(own_entry(options, &view.members)?.id)));
     // Prefer the identity of a replacement member, because a lagging peer may still list the initial member.
-    responses
-        .filter(|found| found.cluster_id == founder.cluster_id)
-        .max_by_key(|found| found.id != founder.id)
+    ids.max_by_key(|id| *id != founder.id).map(|id| Identity { id, ..founder })
 }
 
-/// Queries a peer for the ID registered for this member's peer URL.
-async fn fetch_identity(peers: Peers<'_>, url: &str, linearizable: bool) -> Result<Option<Identity>, String> {
-    let options = peers.options;
-    let (cluster_id, members) = list_members(peers, url, linearizable).await?;
-    let ours = members.into_iter().filter(|member| member.peer_ur_ls.contains(&options.peer_url));
+/// Queries a quorum for the ID registered for this member's peer URL.
+async fn fetch_identity(peers: Peers<'_>, url: &str) -> Result<Option<Identity>, String> {
+    let (cluster_id, members) = list_members(peers, url, true).await?;
+    Ok(own_entry(peers.options, &members).map(|member| Identity { id: MemberId(member.id), cluster_id }))
+}
+
+/// Returns the member that has this member's peer URL.
+fn own_entry<'a>(options: &Options, members: &'a [pb::Member]) -> Option<&'a pb::Member> {
+    let ours = members.iter().filter(|member| member.peer_ur_ls.contains(&options.peer_url));
     // While a damaged member is being replaced, the old and the new one are both listed, and the old one
     // still votes.
     let founder = identity::founder_id(&options.cluster_token, &options.peer_url);
-    let ours = ours.max_by_key(|member| member.id == founder.0);
-    Ok(ours.map(|member| Identity { id: MemberId(member.id), cluster_id }))
+    ours.max_by_key(|member| member.id == founder.0)
 }
 
 /// Fetches the cluster ID and member list from a peer.
@@ -152,8 +222,12 @@ async fn list_members(
 /// Whether a peer's linearizable member list shows that this member was removed.
 pub async fn is_removed(member: &Handle) -> bool {
     let (id, members) = (member.member_id(), member.raft().status().members);
-    for (_, (other, _)) in members.iter().filter(|(other, _)| **other != id) {
-        let listed = timeout(JOIN_TIMEOUT, list_members(member.peers(), &other.peer_url, true)).await;
+    let others = members.iter().filter(|(other, _)| **other != id).map(|(_, (other, _))| &other.peer_url);
+    // A member that the leader has never reached knows only the configured peers.
+    let Options { members: configured, peer_url, .. } = member.options();
+    let configured = configured.values().filter(|url| members.is_empty() && *url != peer_url);
+    for url in others.chain(configured).collect::<Vec<_>>() {
+        let listed = timeout(JOIN_TIMEOUT, list_members(member.peers(), url, true)).await;
         if let Ok(Ok((cluster_id, members))) = listed
             && cluster_id == member.cluster_id()
         {

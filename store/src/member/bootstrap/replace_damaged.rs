@@ -6,21 +6,63 @@
 //! ```
 //!
 //! The procedure is crash-safe: the damage marker is removed last, and the replacement request is idempotent.
+//!
+//! An in-memory member loses its data whenever it stops, and is replaced in the same way when it starts again.
 
 use std::collections::BTreeSet;
 use std::io;
 
 use async_recursion::async_recursion as boxed;
-use proto::store::ReplaceRequest;
+use futures::future::join_all;
+use proto::store::{LevelRequest, ReplaceRequest};
 use raft::{Dial, MemberId};
 use tokio::time::{Instant, timeout};
 
 use super::super::Peers;
-use super::identify;
+use super::{identify, list_members};
 use crate::Error;
 use crate::data_dir::{self, Identity, damage, known_peers, set_aside};
-use crate::limits::{REPLACE_PAUSE, REPLACE_RETRY_TIMEOUT, REPLACE_TIMEOUT};
+use crate::limits::{CLUSTER_PROBE_TIMEOUT, REPLACE_PAUSE, REPLACE_RETRY_TIMEOUT, REPLACE_TIMEOUT};
 use crate::options::Options;
+
+/// The response metadata in which a member lists the members that it knows to have run.
+pub const MET: &str = "kontiki-met";
+
+/// The successor of an in-memory member.
+pub struct Successor {
+    /// The new IDs.
+    pub identity: Identity,
+    /// Whether it will be promoted, because its predecessor was a voter.
+    pub will_vote: bool,
+}
+
+/// Requests a successor if a peer knows that the empty in-memory member `own` has run before.
+#[boxed]
+pub async fn replace_restarted(
+    options: &Options,
+    dial: Dial,
+    own: Identity,
+) -> Result<Option<Successor>, Error> {
+    let (peers, others) = (Peers { options, dial }, other_urls(options));
+    let asked = others.iter().map(|url| timeout(CLUSTER_PROBE_TIMEOUT, past_role(peers, url, own)));
+    let Some(will_vote) = join_all(asked).await.into_iter().flatten().flatten().max() else {
+        return Ok(None);
+    };
+    let id = request_replacement(peers, own, &others).await.map_err(|detail| Error::Join {
+        detail: format!("this in-memory member has restarted, and its peers did not replace it: {detail}"),
+    })?;
+    tracing::info!(old = %own.id, new = %id, "this in-memory member has restarted and rejoins with a new ID");
+    Ok(Some(Successor { identity: Identity { id, ..own }, will_vote }))
+}
+
+/// Returns whether `own` is a voter, if the peer at `url` knows that it has run.
+async fn past_role(peers: Peers<'_>, url: &str, own: Identity) -> Option<bool> {
+    let mut peer = peers.members_client(url, CLUSTER_PROBE_TIMEOUT).ok()?;
+    let response = peer.level(LevelRequest { cluster_id: own.cluster_id }).await.ok()?;
+    response.metadata().get_all(MET).iter().find(|met| **met == own.id.0.to_string())?;
+    let (_, members) = list_members(peers, url, false).await.ok()?;
+    Some(members.iter().any(|member| member.id == own.id.0 && !member.is_learner))
+}
 
 /// Prepares the directory for a new member after startup has `failed` because of corruption. If there are no
 /// peers or they reject the request, the data is left in place.
