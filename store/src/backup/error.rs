@@ -7,6 +7,7 @@ use crate::{engine, mvcc};
 
 /// A backup or restore error.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// A file could not be written or read.
     #[error("cannot {action} {}", path.display())]
@@ -32,7 +33,11 @@ pub enum Error {
     Refused(String),
     /// The store's database could not be read or written.
     #[error(transparent)]
+    #[doc(hidden)]
     State(#[from] mvcc::Error),
+    /// The member could not provide a snapshot.
+    #[error(transparent)]
+    Member(#[from] store_client::Error),
 }
 
 impl Error {
@@ -40,6 +45,12 @@ impl Error {
     pub(crate) fn file(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         move |source| Self::File { action, path, source }
+    }
+}
+
+impl From<tokio::task::JoinError> for Error {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Self::Refused(format!("the operation was interrupted: {error}"))
     }
 }
 

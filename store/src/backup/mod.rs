@@ -29,6 +29,7 @@ pub mod export;
 pub mod file;
 pub mod image;
 pub mod restore;
+pub mod source;
 pub mod stopped;
 
 pub use error::Error;

@@ -1,5 +1,6 @@
 //! Snapshots, state hashes and physical compaction. Alarms are in [`alarms`](super::alarms).
 
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use store_client::{Error, KeyRange, KeyValue, Range, Revision};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::Handle;
-use crate::backup::{self, etcd, export};
+use crate::backup::{self, etcd, export, file};
 use crate::data_dir::Identity;
 use crate::engine::{Blocking, Reader};
 use crate::limits::{IMAGE_PIECES_IN_FLIGHT, IMAGES_MAX};
@@ -26,6 +27,27 @@ impl Default for State {
 
 /// A snapshot chunk with the number of bytes remaining, or the error that ended the stream.
 pub type SnapshotPiece = Result<(Bytes, u64), Error>;
+
+impl Handle {
+    /// Writes a backup to the file `path`, like `kontiki snapshot save`, and returns its revision. An existing
+    /// file is replaced only once the new one is verified and durable. [`Restore`](crate::Restore) reads it.
+    ///
+    /// The backup contains every write that was acknowledged before this call. A voter that cannot reach a
+    /// quorum instead saves its own state after the read timeout, and logs a warning. Dropping the future may
+    /// not cancel the backup.
+    pub async fn backup(&self, path: impl AsRef<Path>) -> Result<Revision, backup::Error> {
+        let (path, mut pieces) = (path.as_ref().to_owned(), self.maintenance().image().await?);
+        let save = move || {
+            let mut draft = file::Draft::create(&path)?;
+            while let Some(piece) = pieces.blocking_recv() {
+                draft.write(&piece?.0)?;
+            }
+            let header = file::verify(draft.temporary_path(), |_, _| Ok(()))?;
+            draft.finish().map(|()| Revision(header.revision))
+        };
+        tokio::task::spawn_blocking(save).await?
+    }
+}
 
 /// Maintenance operations: snapshots, hashes and alarms.
 #[derive(Clone, Copy)]

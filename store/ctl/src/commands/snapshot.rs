@@ -2,7 +2,6 @@
 //!
 //! Commands that read a file accept both Kontiki snapshots (see [`store::backup`]) and etcd snapshots.
 
-use std::ffi::OsString;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +12,7 @@ use store::backup::directory::Directory;
 use store::backup::etcd::{self, ChecksumPolicy};
 use store::backup::file::{self, Draft};
 use store::backup::restore::{self, BUMP_DEFAULT, Plan, PointInTime};
+use store::backup::source::{Image, Kind, hidden_sibling};
 use store::backup::{WANTS_IMAGE, stopped};
 use store::clock::{self, now_unix_ms};
 use store::history;
@@ -124,25 +124,6 @@ pub struct Restore {
     initial_memory_map_size: Option<u64>,
 }
 
-/// The type of a restore source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
-    Image,
-    Directory,
-    /// An etcd snapshot. Unrecognized files are also treated as etcd snapshots, and fail when read.
-    Etcd,
-}
-
-impl Source {
-    fn of(path: &Path) -> Result<Self, Error> {
-        Ok(match path.is_dir() {
-            true => Self::Directory,
-            false if file::is_image(path)? => Self::Image,
-            false => Self::Etcd,
-        })
-    }
-}
-
 /// Runs a command.
 #[boxed]
 pub async fn run(command: Command, out: &mut (dyn Write + Send)) -> Result<(), Error> {
@@ -169,14 +150,6 @@ async fn save_stopped(data_dir: &Path, path: &Path, out: &mut (dyn Write + Send)
         header.keys
     )?;
     Ok(())
-}
-
-/// Returns a hidden sibling of `path` with the suffix `ending`.
-fn hidden_sibling(path: &Path, ending: &str) -> PathBuf {
-    let mut name = OsString::from(".");
-    name.push(path.file_name().unwrap_or_default());
-    name.push(ending);
-    path.with_file_name(name)
 }
 
 async fn save(
@@ -324,9 +297,9 @@ fn verify(path: &Path, out: &mut (dyn Write + Send)) -> Result<(), Error> {
 
 impl Restore {
     fn run(self, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-        let source = Source::of(&self.source)?;
+        let source = Kind::of(&self.source)?;
         let refuse = |why: &str| Err(Error::Usage(why.to_owned()));
-        if self.skip_hash_check && source != Source::Etcd {
+        if self.skip_hash_check && source != Kind::Etcd {
             return refuse(
                 "--skip-hash-check: not supported for Kontiki snapshots, which are always checked",
             );
@@ -334,41 +307,13 @@ impl Restore {
         if self.wal_dir.is_some() {
             return refuse("--wal-dir: the log of a member is in its data directory");
         }
+        if self.time.is_some() && source == Kind::Etcd {
+            return refuse("--time: etcd snapshots have no timestamps; see --revision");
+        }
         let data_dir = self.data_dir.clone().unwrap_or_else(|| format!("{}.kontiki", self.name).into());
-        let (image, scratch) = (hidden_sibling(&data_dir, ".image"), hidden_sibling(&data_dir, ".scratch"));
-        if let Some(above) = data_dir.parent().filter(|_| source != Source::Image) {
-            std::fs::create_dir_all(above)?;
-        }
-        match source {
-            Source::Image => return self.restore(&self.source, data_dir, out),
-            Source::Directory => self.image_of_backup(&image, &scratch)?,
-            Source::Etcd => self.image_of_etcd(&image, &scratch)?,
-        }
-        let restored = self.restore(&image, data_dir.clone(), out);
-        std::fs::remove_file(&image)?;
-        restored
-    }
-
-    fn image_of_backup(&self, image: &Path, scratch: &Path) -> Result<(), Error> {
-        let directory = Directory::existing(&self.source)?;
-        let newest = || directory.names().map(|names| names.into_iter().next_back());
-        let name = match &self.backup {
-            Some(name) => name.clone(),
-            None => {
-                newest()?.ok_or_else(|| Error::Usage(format!("{} holds no backup", self.source.display())))?
-            }
-        };
-        directory.image(&name, image, scratch)?;
-        Ok(())
-    }
-
-    fn image_of_etcd(&self, image: &Path, scratch: &Path) -> Result<(), Error> {
-        if self.time.is_some() {
-            return Err(Error::Usage("--time: etcd snapshots have no timestamps; see --revision".to_owned()));
-        }
         let sum = if self.skip_hash_check { ChecksumPolicy::Ignored } else { ChecksumPolicy::Required };
-        etcd::image(&self.source, sum, image, scratch)?;
-        Ok(())
+        let image = Image::of(&self.source, self.backup.as_deref(), sum, &data_dir)?;
+        self.restore(image.path(), data_dir, out)
     }
 
     fn restore(&self, image: &Path, data_dir: PathBuf, out: &mut (dyn Write + Send)) -> Result<(), Error> {
