@@ -17,6 +17,9 @@ pub enum Error {
         /// The reason that the option is invalid.
         detail: String,
     },
+    /// The list of replicas or their secret is invalid.
+    #[error(transparent)]
+    Replicas(#[from] crate::InvalidReplicas),
     /// A directory cannot be used.
     #[error("cannot use {path}: {detail}", path = path.display())]
     Directory {

@@ -5,6 +5,22 @@
 //! in each process, then read, write and watch through a [`Handle`], which implements [`Kv`].
 //! The same server exposes the etcd v3 gRPC API to external clients.
 //!
+//! Run this on three machines, in any order, with the same random secret. The [`Replicas`] form a cluster over
+//! mutual TLS, tolerate the loss of any one, and replace a member that has lost its data:
+//!
+//! ```no_run
+//! # async fn replica(name: String, secret: String) -> Result<(), Box<dyn std::error::Error>> {
+//! use kontiki_store::{Options, Peer, Replicas};
+//!
+//! let peers = ["a", "b", "c"].map(|name| Peer::new(name, format!("https://{name}.example:2380")));
+//! let server = Replicas::new(peers, secret).start(Options::replica(&name, "/var/lib/example")).await?;
+//! let store = server.handle();
+//! store.put("greeting", "hello").await?;
+//! # Ok(()) }
+//! ```
+//!
+//! [`Handle::backup`] and [`Restore`] protect against the loss of a majority. A test needs only one member:
+//!
 //! ```
 //! use kontiki_store::{Options, Server};
 //!
@@ -33,27 +49,6 @@
 //!
 //! To read the code, start with `member`, which assembles a running member. `machine` applies committed
 //! Raft entries, and `mvcc` defines how keys and revisions are stored.
-//!
-//! Each member runs on its own machine. A cluster of three tolerates the loss of any one:
-//!
-//! ```no_run
-//! # async fn member(name: &str) -> Result<(), Box<dyn std::error::Error>> {
-//! use std::collections::BTreeMap;
-//! use kontiki_store::{CancellationToken, Options, Server};
-//!
-//! let url = |name| (format!("{name}"), format!("http://{name}.example:2380"));
-//! let members = BTreeMap::from(["a", "b", "c"].map(url));
-//! let mut options = Options::member(name, "/var/lib/example", members);
-//! options.listen_peer = vec!["0.0.0.0:2380".parse()?];
-//! let server = Server::start(options).await?;
-//! let state = server.handle();
-//! state.put("greeting", "hello").await?;
-//! // Returns when the member stops, on request or after a disk failure. The process should then exit.
-//! let stop = CancellationToken::new();
-//! server.run(stop).await?;
-//! # Ok(())
-//! # }
-//! ```
 //!
 //! **A write** is validated, encoded as a command, committed durably on a quorum, and applied in log order in
 //! one engine batch with adjacent commands. The response carries its revision. **A read** obtains a read
@@ -119,6 +114,8 @@ pub mod mvcc;
 mod options;
 mod private_files;
 mod process;
+mod replicas;
+mod restore;
 mod server;
 #[doc(hidden)]
 pub mod service;
@@ -127,12 +124,14 @@ pub mod watch;
 mod x509;
 
 pub use auth::jwt::Settings as JwtSettings;
-pub use backup::directory::Retention as BackupRetention;
+pub use backup::{Error as BackupError, directory::Retention as BackupRetention};
 pub use data_dir::UnsupportedFormat;
 pub use error::Error;
 pub use member::{ChangeStream, Handle, Lock, LockError, MemberStatus, Members, MembershipError, Session};
 pub use options::{AllowedClients, ClusterState, Options, Tls, TlsFiles, TlsVersion, TlsVersions, TokenKind};
 pub use raft::{LOG_FILTER as RAFT_LOG_FILTER, Leadership, Member, MemberId, Term};
+pub use replicas::{InvalidReplicas, Peer, Replicas};
+pub use restore::Restore;
 pub use server::{Listeners, Server};
 
 #[doc(hidden)]
@@ -141,6 +140,7 @@ pub use self::{
     in_memory::Memory,
     member::{Dependencies, Sizes},
     process::{run_to_completion, runtime, shutdown_token, stderr},
+    replicas::{Arrival, Welcome},
 };
 #[doc(no_inline)]
 pub use {

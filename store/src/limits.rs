@@ -219,6 +219,28 @@ pub const REPLACE_PAUSE: Duration = Duration::from_secs(3600);
 /// How long a damaged member retries its replacement request before it gives up.
 pub const REPLACE_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// Minimum length of the replicas' secret. The TLS handshake lets an attacker test guesses offline, so an
+/// ordinary password is too weak.
+pub const REPLICA_SECRET_BYTES_MIN: usize = 32;
+
+/// Interval between rounds of probing the replicas that may have no data.
+pub const REPLICA_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Timeout for probing a replica, long enough for a DNS lookup and a TLS handshake.
+pub const REPLICA_PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Timeout for admitting a replica, long enough for two membership changes on slow disks.
+pub const REPLICA_ADMISSION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Interval between the warnings of a replica that waits for a majority.
+pub const REPLICA_WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Maximum concurrent connections to a waiting replica. Additional ones evict unauthenticated ones.
+pub const REPLICA_CONNECTIONS_MAX: usize = 64;
+
+/// Maximum size of a message to or from a waiting replica. A control plane's keys take a few kilobytes.
+pub const REPLICA_MESSAGE_BYTES_MAX: u32 = 1 << 20;
+
 /// How long an initial member waits to learn whether its cluster already exists. Allows several round trips
 /// between distant members. Peers that are also starting refuse the connection or do not respond yet.
 pub const CLUSTER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);

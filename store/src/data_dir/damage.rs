@@ -61,6 +61,7 @@ pub fn of_error(error: &Error) -> Option<String> {
         Error::State(mvcc::Error::Format { .. } | mvcc::Error::Level { .. })
         | Error::Raft(_)
         | Error::Options { .. }
+        | Error::Replicas(_)
         | Error::Directory { .. }
         | Error::Listen { .. }
         | Error::Tls { .. }

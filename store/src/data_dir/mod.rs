@@ -7,6 +7,7 @@
 //! | `raft/` | the Raft log, the vote and the snapshots; in etcd this is `member/wal` |
 //! | `state/` | the database with keys, leases and users; in etcd this is `member/snap/db` |
 //! | `others.json` | the peer URLs of the other members, see [`known_peers`] |
+//! | `replica-url`, `creating` | the owner of a replica's data, and an unfinished creation, see [`replica`] |
 //! | `damaged` | the reason this member must not restart, see [`damage`] |
 //! | `set-aside/` | the data of a damaged member that was replaced, see [`set_aside`] |
 //!
@@ -16,6 +17,7 @@ pub mod damage;
 mod format;
 pub mod identity;
 pub mod known_peers;
+pub mod replica;
 pub mod set_aside;
 
 use std::fs::{File, TryLockError};

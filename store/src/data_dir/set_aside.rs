@@ -14,6 +14,12 @@ const DIRECTORY: &str = "set-aside";
 
 /// Moves the log and database aside and records the new member's identity.
 pub fn replace_member(directory: &Path, new: Identity, cluster_token: &str) -> io::Result<()> {
+    move_data(directory)?;
+    identity::write(directory, new, cluster_token)
+}
+
+/// Moves the log and database aside.
+pub fn move_data(directory: &Path) -> io::Result<()> {
     delete(directory)?;
     let aside = directory.join(DIRECTORY);
     private_files::create_dir(&aside)?;
@@ -25,7 +31,7 @@ pub fn replace_member(directory: &Path, new: Identity, cluster_token: &str) -> i
             remove_content(&path)?;
         }
     }
-    identity::write(directory, new, cluster_token)
+    Ok(())
 }
 
 /// Returns when a damaged member in this directory was last replaced, if its data in `set-aside/` still

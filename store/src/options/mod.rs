@@ -67,8 +67,8 @@ pub struct Options {
     pub name: String,
     /// The directory for all of this member's data, created if missing. Must not be shared between members.
     pub data_dir: PathBuf,
-    /// Keep the log and state in memory and ignore `data_dir`. The data is lost on exit, so the member cannot
-    /// restart and must be replaced in its cluster. Default: false.
+    /// Keep the log and state in memory and ignore `data_dir`. The data is lost on exit, so a member that
+    /// restarts is replaced by a new one; see `replace_damaged`. Default: false.
     pub in_memory: bool,
     /// The size of an in-memory member's keys and history, in bytes, at which puts are rejected. At least 64
     /// MiB. Default: 0, which means a quarter of the process's memory limit.
@@ -107,7 +107,8 @@ pub struct Options {
     /// commands also trigger a flush. Default: 100,000.
     pub snapshot_entries: u64,
     /// Whether a member that finds corrupt data at startup asks its peers to replace it with a new member in
-    /// the same directory. The corrupt data is kept while space allows. Default: true.
+    /// the same directory. The corrupt data is kept while space allows. Also applies to an in-memory member
+    /// that restarts. Default: true.
     pub replace_damaged: bool,
     /// How long every revision stays readable, in seconds. Revisions that clients compact earlier remain
     /// available through the history API. 0 keeps everything until a client compacts. An in-memory member
@@ -253,6 +254,11 @@ impl Options {
     pub fn member(name: &str, data_dir: impl Into<PathBuf>, members: BTreeMap<String, String>) -> Self {
         let peer_url = members.get(name).cloned().unwrap_or_default();
         Self { name: name.to_owned(), data_dir: data_dir.into(), members, peer_url, ..Self::default() }
+    }
+
+    /// Options for [`Replicas::start`](crate::Replicas::start), which fills in the peers and their TLS.
+    pub fn replica(name: &str, data_dir: impl Into<PathBuf>) -> Self {
+        Self::member(name, data_dir, BTreeMap::new())
     }
 
     /// Applies `change` and returns the result, to set fields within an expression.

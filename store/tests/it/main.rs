@@ -22,6 +22,7 @@ mod plain;
 mod progress;
 mod queues;
 mod readiness;
+mod replicas;
 mod retention;
 mod rotation;
 mod scripts;

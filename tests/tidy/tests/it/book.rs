@@ -76,9 +76,11 @@ fn the_rust_in_the_readme_is_copied_from_an_example() {
 #[test]
 fn the_rust_in_the_crate_readme_is_a_documentation_test() {
     let read = |path: &str| fs::read_to_string(root().join(path)).expect("the file is readable");
-    let documentation = read("control-plane/src/lib.rs").replace("//! ", "").replace("//!", "");
-    for block in rust_blocks(&read("control-plane/README.md")) {
-        assert!(documentation.contains(block), "the crate documentation lacks:\n{block}");
+    for package in ["control-plane", "store"] {
+        let documentation = read(&format!("{package}/src/lib.rs")).replace("//! ", "").replace("//!", "");
+        for block in rust_blocks(&read(&format!("{package}/README.md"))) {
+            assert!(documentation.contains(block), "the documentation of {package} lacks:\n{block}");
+        }
     }
 }
 

@@ -12,6 +12,8 @@ use tidy::{
 /// message, which outweighs the saving in compilation.
 const ENTRANCES: &[&str] = &[
     "raft/src/node/mod.rs",
+    "store/src/replicas/mod.rs",
+    "store/src/restore.rs",
     "store/src/server/mod.rs",
     "store/ctl/src/commands/mod.rs",
     "store/ctl/src/serve/mod.rs",

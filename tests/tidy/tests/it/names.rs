@@ -109,6 +109,7 @@ const RULES: &[Rule] = &[
             "proto/support/tls-verifier/",
             // Replicas trust one derived key, in certificates that they generate themselves.
             "control-plane/operations/src/join/replicas/channel.rs",
+            "store/src/replicas/channel.rs",
             "tests/",
             "/tests.rs",
         ],

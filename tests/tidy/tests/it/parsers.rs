@@ -33,6 +33,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("store/src/data_dir/format.rs", "serde_json"),
     ("store/src/data_dir/identity.rs", "serde_json"),
     ("store/src/data_dir/known_peers.rs", "serde_json"),
+    ("store/src/replicas/formation.rs", "serde_json"),
     ("store/src/service/http_endpoints/gateway.rs", "serde_json"),
 ];
 
