@@ -168,6 +168,10 @@ impl AdmissionPlugin for BuiltIn {
             Self::ServiceAccount if request.operation() == Operation::Create => {
                 service_account::apply(request, object).await?
             }
+            Self::NodeRestriction => {
+                restrict_node(request, object).await?;
+                node_restriction::check_submitted(request, object)?
+            }
             Self::TaintNodesByCondition => taints::apply(request, object),
             Self::AlwaysPullImages => always_pull_images::apply(request, object),
             Self::Priority => priority::apply(request, object).await?,
@@ -190,7 +194,11 @@ impl AdmissionPlugin for BuiltIn {
         match self {
             Self::LimitRanger => limit_ranger::check(request, object).await,
             Self::ServiceAccount => service_account::check(request, object).await,
-            Self::NodeRestriction => restrict_node(request, object).await,
+            Self::NodeRestriction => {
+                restrict_node(request, object).await?;
+                pod_ips::check(request, object).await?;
+                node_restriction::check_addresses(request, object)
+            }
             Self::AlwaysPullImages => always_pull_images::check(request, object),
             Self::PodSecurity => pod_security::check(request, object).await,
             Self::Priority => priority::check(request, object),
@@ -212,13 +220,12 @@ impl AdmissionPlugin for BuiltIn {
     }
 }
 
+/// The rules of NodeRestriction that apply in each mutating round and to the final object.
 async fn restrict_node(request: &Request<'_>, object: &Value) -> Result<(), Status> {
     if request.is_posted() {
         return node_restriction::check_posted(request).await;
     }
     node_restriction::check(request, request.stores_object().then_some(object))?;
-    pod_ips::check(request, object).await?;
-    node_restriction::check_addresses(request, object)?;
     node_restriction::check_registration(request).await?;
     node_restriction::check_pod_certificate(request, object).await
 }

@@ -1,11 +1,20 @@
 //! NodeRestriction: limits a node's writes based on the content of the object.
 //!
 //! The node authorizer sees only object names, not content, so it cannot restrict which pods a node creates
-//! or how a node updates its Node. This plugin checks the object as it would be stored, regardless of the
-//! verb. It follows k8s.io/kubernetes plugin/pkg/admission/noderestriction (v1.36), except that a node cannot
-//! set its own pod CIDR or finalizers.
+//! or how a node updates its Node. This plugin follows k8s.io/kubernetes plugin/pkg/admission/noderestriction
+//! (v1.36), except that a node cannot set its own pod CIDR or finalizers.
+//!
+//! As upstream, it runs in both rounds of mutating admission. No webhook thus receives a forbidden write, and a
+//! node cannot use a webhook's changes to evade a rule. It also checks the object as it would be stored.
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use api::{
     Status,
@@ -76,6 +85,34 @@ pub(super) fn check(request: &Request<'_>, new: Option<&Value>) -> Result<(), St
         _ => None,
     };
     refused.map_or(Ok(()), |why| Err(request.forbid(&why)))
+}
+
+/// Checks a Node as its node submitted it, in the first mutating round. Kubernetes lacks these rules, so they
+/// must not reject the changes of plugins, policies and webhooks.
+pub(super) fn check_submitted(request: &Request<'_>, new: &Value) -> Result<(), Status> {
+    #[derive(Default)]
+    struct IsChecked(AtomicBool);
+
+    let is_node_write = request.is_for("", "nodes") && request.stores_object();
+    let Some(node) = node_of(request).filter(|_| is_node_write) else { return Ok(()) };
+    if request.state::<IsChecked>().0.swap(true, Ordering::Relaxed) {
+        return Ok(());
+    }
+    let old = request.old_object();
+    // With a pod CIDR, a node could attract traffic meant for other nodes. With a finalizer, it could block
+    // its own deletion, and with an owner cause it.
+    for field in ["/spec/podCIDR", "/spec/podCIDRs", "/metadata/finalizers", "/metadata/ownerReferences"] {
+        if !same(old.and_then(|old| old.at(field)), new.at(field)) {
+            let field = field[1..].replace('/', ".");
+            return Err(request.forbid(&format!("node {node:?} is not allowed to modify {field}")));
+        }
+    }
+    match oversized_part(old, new) {
+        Some(part) => {
+            Err(request.forbid(&format!("node {node:?} is not allowed to make its {part} this large")))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Prevents a node from updating the status of a pod on another node. This precedes patching and validation,
@@ -306,22 +343,12 @@ fn own_node(request: &Request<'_>, node: &str, new: Option<&Value>) -> Option<St
     {
         return Some(format!("node {node:?} is not allowed to modify taints"));
     }
-    // By setting its pod CIDR, a node could attract traffic meant for other nodes. By setting a finalizer, it
-    // could block its own deletion.
-    if let Some(field) =
-        ["/spec/podCIDR", "/spec/podCIDRs", "/metadata/finalizers"].into_iter().find(|field| changed(field))
-    {
-        return Some(format!("node {node:?} is not allowed to modify {}", field[1..].replace('/', ".")));
-    }
     if let Some(key) = forbidden_annotation(request.old_object(), new) {
         return Some(format!("node {node:?} is not allowed to modify the annotation {key}"));
     }
-    if let Some(part) = oversized_part(request.old_object(), new) {
-        return Some(format!("node {node:?} is not allowed to make its {part} this large"));
-    }
     // By setting an owner, a node could get itself garbage collected and re-register with different taints
     // and labels.
-    if changed("/metadata/ownerReferences") {
+    if request.old_object().is_some() && changed("/metadata/ownerReferences") {
         return Some(format!("node {node:?} is not allowed to modify ownerReferences"));
     }
     let forbidden = forbidden_labels(request.old_object(), new);

@@ -612,3 +612,34 @@ async fn a_patch_that_is_not_a_list_of_operations_follows_the_failure_policy() {
     configure(&world, "mutating", "a", json!([open])).await;
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
 }
+
+#[tokio::test]
+async fn node_restriction_checks_a_write_before_and_after_its_mutation() {
+    // The webhook replaces the metadata fields that the annotation `set` has.
+    let (world, fake) = with(|_, request| {
+        let fields = api::meta::annotation(&request["object"], "set").unwrap_or("{}");
+        let fields: serde_json::Map<String, Value> = serde_json::from_str(fields).unwrap();
+        let add = |(key, value)| json!({"op": "add", "path": format!("/metadata/{key}"), "value": value});
+        patch(&fields.into_iter().map(add).collect())
+    })
+    .await;
+    configure(&world, "mutating", "a", json!([webhook("m", &["nodes"], json!({}))])).await;
+    let role = json!({"node-role.kubernetes.io/worker": ""});
+    let owners = json!([{"apiVersion": "v1", "kind": "Namespace", "name": "d", "uid": "1"}]);
+    for (mut metadata, set, expected, calls) in [
+        (json!({"name": "n1", "labels": role}), json!({"labels": {}}), Err(403), 0),
+        (json!({"name": "n1", "finalizers": ["a.io/b"]}), json!({"finalizers": []}), Err(403), 0),
+        (json!({"name": "n1", "ownerReferences": owners}), json!({}), Err(403), 0),
+        (json!({"name": "Invalid Name"}), json!({}), Err(403), 0),
+        (json!({"generateName": "n1"}), json!({"name": "n1"}), Err(403), 0),
+        (json!({"name": "n1"}), json!({"labels": role}), Err(403), 1),
+        (json!({"name": "n1"}), json!({"name": "n2"}), Err(403), 1),
+        (json!({"name": "n1"}), json!({"finalizers": ["a.io/b"], "ownerReferences": owners}), Ok(()), 1),
+    ] {
+        metadata["annotations"] = json!({"set": set.to_string()});
+        let (node, body) = (as_node("n1"), json!({"metadata": metadata}));
+        let created = world.registry.create(&node, &at("nodes", ""), body, &World::strict()).await;
+        let outcome = (created.map(drop).map_err(|refused| refused.code), fake.requests().len());
+        assert_eq!(outcome, (expected, calls), "{metadata}");
+    }
+}
