@@ -359,6 +359,14 @@ fn deployment(object: &Value, causes: &mut Vec<Cause>) {
     if let Some(revision) = rollback.and_then(|revision| revision.parse::<i64>().ok()) {
         non_negative("spec.rollback.version", Some(&revision.into()), causes);
     }
+    let deadline = object.at("/spec/progressDeadlineSeconds").and_then(Value::as_i64).unwrap_or(600);
+    if deadline <= object.at("/spec/minReadySeconds").and_then(Value::as_i64).unwrap_or(0) {
+        causes.push(Cause::invalid(
+            "spec.progressDeadlineSeconds",
+            &deadline.into(),
+            "must be greater than minReadySeconds",
+        ));
+    }
     strategy_type(object, "strategy", &["Recreate", "RollingUpdate"], causes);
     let rolling = object.at("/spec/strategy/rollingUpdate");
     if text(object, "/spec/strategy/type") == "Recreate" {
@@ -380,14 +388,6 @@ fn deployment(object: &Value, causes: &mut Vec<Cause>) {
             "spec.strategy.rollingUpdate.maxUnavailable",
             unavailable.unwrap_or(&Value::Null),
             why,
-        ));
-    }
-    let deadline = object.at("/spec/progressDeadlineSeconds").and_then(Value::as_i64).unwrap_or(600);
-    if deadline <= object.at("/spec/minReadySeconds").and_then(Value::as_i64).unwrap_or(0) {
-        causes.push(Cause::invalid(
-            "spec.progressDeadlineSeconds",
-            &deadline.into(),
-            "must be greater than minReadySeconds",
         ));
     }
 }
