@@ -84,10 +84,12 @@ fn log_query(pod: &str, params: &Query) -> Result<Query, Status> {
             query.push(number, value.to_string());
         }
     }
-    for text in ["sinceTime", "stream"] {
-        if let Some(value) = params.get(text).filter(|t| !t.is_empty()) {
-            query.push(text, value);
-        }
+    if let Some(time) = params.get("sinceTime").filter(|time| !time.is_empty()) {
+        query.push("sinceTime", time);
+    }
+    // Selecting a stream is an alpha feature of Kubernetes.
+    if params.get("stream").is_some() {
+        causes.push(Cause::forbidden("stream", "may not be specified"));
     }
     if query.get("sinceTime").is_some() && query.get("sinceSeconds").is_some() {
         causes.push(Cause::forbidden("", "at most one of `sinceTime` or `sinceSeconds` may be specified"));
@@ -192,6 +194,7 @@ mod tests {
             ("limitBytes=0", 422),
             ("sinceSeconds=0", 422),
             ("sinceSeconds=1&sinceTime=a", 422),
+            ("stream=Stdout", 422),
             ("tailLines=a", 400),
         ] {
             assert_eq!(
