@@ -53,12 +53,16 @@ async fn an_eviction_may_have_the_beta_version() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;
     admin.create(ACCOUNTS, &json!({"metadata": {"name": "default"}})).await;
-    let in_json = |version: &str| json!({"apiVersion": version, "kind": "Eviction"}).to_string().into_bytes();
+    let in_json = |version: &str, name: &str| {
+        json!({"apiVersion": version, "kind": "Eviction", "metadata": {"name": name}})
+            .to_string()
+            .into_bytes()
+    };
     let in_protobuf = b"k8s\0\x0a\x1a\x0a\x0epolicy/v1beta1\x12\x08Eviction\x12\x05\x0a\x03\x0a\x01b";
     for (name, media, body, code) in [
-        ("a", "application/json", in_json("policy/v1beta1"), 201),
+        ("a", "application/json", in_json("policy/v1beta1", "a"), 201),
         ("b", protobuf::MEDIA_TYPE, in_protobuf.to_vec(), 201),
-        ("c", "application/json", in_json("policy/v2"), 400),
+        ("c", "application/json", in_json("policy/v2", "c"), 400),
     ] {
         let pod = json!({"metadata": {"name": name}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
         admin.create(PODS, &pod).await;

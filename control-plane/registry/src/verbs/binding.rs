@@ -27,7 +27,7 @@ pub(super) async fn bind(call: Call<'_>, mut body: Value) -> Result<Written, Sta
         decode::check(&kind, Schema::builtin(&kind).as_ref(), &mut body, options.field_validation)?;
     let requested = core.row(&target.scope)?;
     let mut target = target.clone();
-    metadata::identify(&requested, &target, &mut body)?;
+    metadata::identify_posted(&requested, &target, &mut body)?;
     if target.name.is_empty() {
         target.name = meta::name(&body).to_owned();
     }

@@ -37,7 +37,7 @@ pub(super) async fn evict(call: Call<'_>, mut body: Value) -> Result<Written, St
         decode::check(&kind, Schema::builtin(&kind).as_ref(), &mut body, options.field_validation)?;
     let pod_target = Target { subresource: String::new(), ..target.clone() };
     let row = core.row(&pod_target.scope)?;
-    metadata::identify(&row, &pod_target, &mut body)?;
+    metadata::identify_posted(&row, &pod_target, &mut body)?;
     if body["deleteOptions"][unsafe_delete::OPTION] == true {
         let field = format!("deleteOptions.{}", unsafe_delete::OPTION);
         let cause = Cause::invalid(field, &true.into(), "cannot be set for a pod eviction");

@@ -59,6 +59,15 @@ impl Resource {
     }
 }
 
+/// Like [`identify`], for a Binding or an Eviction, which must name its pod.
+pub(super) fn identify_posted(row: &Resource, target: &Target, body: &mut Value) -> Result<(), Status> {
+    if !target.name.is_empty() && name(body) != target.name {
+        let kind = body["kind"].as_str().unwrap_or_default();
+        return Err(Status::bad_request(format!("name in URL does not match name in {kind} object")));
+    }
+    identify(row, target, body)
+}
+
 /// Removes server-managed metadata from a new object.
 pub(super) fn clear_system_fields(object: &mut Value) {
     for field in SERVER_OWNED.into_iter().chain(["resourceVersion"]) {

@@ -79,7 +79,11 @@ async fn only_a_few_fields_of_a_pod_may_change() {
 async fn a_pod_is_bound_once() {
     let world = world().await;
     world.create("pods", pod("p")).await.unwrap();
-    let stale = json!({"metadata": {"resourceVersion": "1"}, "target": {"name": "n1"}});
+    for (subresource, nameless) in [("binding", json!({"target": {"name": "n1"}})), ("eviction", json!({}))] {
+        let refused = world.create_at(&at("pods", "p").subresource(subresource), nameless).await.unwrap_err();
+        assert_eq!(refused.code, 400, "{subresource}");
+    }
+    let stale = json!({"metadata": {"name": "p", "resourceVersion": "1"}, "target": {"name": "n1"}});
     assert_eq!(world.create_at(&at("pods", "p").subresource("binding"), stale).await.unwrap_err().code, 409);
     assert_eq!(world.bind("p", "n1").await.unwrap()["status"], "Success");
     let bound = world.get("pods", "p").await.unwrap();
@@ -111,7 +115,7 @@ async fn an_eviction_spends_the_disruption_budget() {
     let evict = async |name: &str| {
         world.create_at(&at("pods", name).subresource("eviction"), json!({"metadata": {"name": name}})).await
     };
-    let forced = json!({"deleteOptions": {"ignoreStoreReadErrorWithClusterBreakingPotential": true}});
+    let forced = json!({"metadata": {"name": "a"}, "deleteOptions": {"ignoreStoreReadErrorWithClusterBreakingPotential": true}});
     assert_eq!(
         world.create_at(&at("pods", "a").subresource("eviction"), forced).await.unwrap_err().code,
         422
@@ -159,7 +163,9 @@ async fn a_budget_without_a_selector_covers_no_pods_and_an_empty_selector_covers
         let running = json!({"status": {"phase": "Running"}});
         world.merge(&at("pods", "p").subresource("status"), running).await.unwrap();
         world.create("poddisruptionbudgets", json!({"metadata": {"name": "b"}, "spec": spec})).await.unwrap();
-        let evicted = world.create_at(&at("pods", "p").subresource("eviction"), json!({})).await;
+        let evicted = world
+            .create_at(&at("pods", "p").subresource("eviction"), json!({"metadata": {"name": "p"}}))
+            .await;
         assert_eq!(evicted.map(drop).map_err(|refused| refused.code), expected, "{spec}");
     }
 }

@@ -267,7 +267,10 @@ async fn an_eviction_spends_the_budget_as_the_server() {
     }
     configure(&world, "validating", "a", json!([webhook("v", &["poddisruptionbudgets/status"], json!({}))]))
         .await;
-    world.create_at(&at("pods", "p").subresource("eviction"), json!({})).await.unwrap();
+    world
+        .create_at(&at("pods", "p").subresource("eviction"), json!({"metadata": {"name": "p"}}))
+        .await
+        .unwrap();
     assert_eq!(fake.requests()[0]["userInfo"]["username"], "system:apiserver");
     let budget = world.get("poddisruptionbudgets", "b").await.unwrap();
     assert_eq!(budget["status"]["disruptionsAllowed"], 0);
