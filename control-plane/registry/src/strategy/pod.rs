@@ -371,6 +371,9 @@ fn same_containers(old: &Value, new: &Value, causes: &mut Vec<Cause>) -> bool {
 
 /// Validates a resize of one container's or the pod-level `resources`.
 fn validate_amounts(path: &str, old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    if !same(old.at("/resources/claims"), new.at("/resources/claims")) {
+        causes.push(Cause::forbidden("spec", "only cpu and memory resources are mutable"));
+    }
     for half in ["requests", "limits"] {
         let pointer = format!("/resources/{half}");
         let (old, new) = (old.at(&pointer), new.at(&pointer));

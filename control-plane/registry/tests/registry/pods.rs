@@ -431,3 +431,18 @@ async fn only_a_node_may_report_an_unexpected_restart() {
     assert_eq!(world.merge(&target, patch("running")).await.unwrap_err().code, 422);
     world.patch_as(&as_node("n"), &target, PatchBody::Merge(patch("running"))).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_resize_keeps_the_claims_of_a_container() {
+    let world = world().await;
+    let mut object = pod("p");
+    object["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimName": "gpu"}]);
+    object["spec"]["containers"][0]["resources"] =
+        json!({"requests": {"cpu": "1"}, "claims": [{"name": "gpu"}]});
+    world.create("pods", object.clone()).await.unwrap();
+    for (field, value, code) in [("requests", json!({"cpu": "2"}), None), ("claims", json!([]), Some(422))] {
+        object["spec"]["containers"][0]["resources"][field] = value;
+        let resized = world.update_at(&at("pods", "p").subresource("resize"), object.clone()).await;
+        assert_eq!(resized.err().map(|refused| refused.code), code, "{field}");
+    }
+}
