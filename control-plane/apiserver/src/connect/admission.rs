@@ -34,14 +34,21 @@ pub struct Admitted {
 }
 
 impl Admitted {
-    /// Returns the encoded path to proxy to, without a leading slash. Unless admission changed the path, this
-    /// is `requested`, because a backend may distinguish `%2F` from `/`.
-    pub fn encoded_path(&self, requested: &str) -> String {
-        let path = self.path.strip_prefix('/').unwrap_or(&self.path);
-        if path == query::decode(requested, false) {
-            return requested.to_owned();
+    /// Returns the encoded path to proxy to, without a leading slash. As upstream, it has no empty or dot
+    /// segments, but keeps a trailing slash.
+    pub fn encoded_path(&self) -> String {
+        let mut segments = Vec::new();
+        for segment in self.path.split('/') {
+            match segment {
+                "" | "." => {}
+                ".." => _ = segments.pop(),
+                name => segments.push(name),
+            }
         }
-        api::percent::encode_except(path, |byte| {
+        if self.path.ends_with('/') {
+            segments.push("");
+        }
+        api::percent::encode_except(&segments.join("/"), |byte| {
             byte.is_ascii_alphanumeric() || b"-._~/$&+,:;=@".contains(&byte)
         })
     }
@@ -150,6 +157,19 @@ mod tests {
     fn a_proxy_request_without_a_slash_has_no_path() {
         let path = |rest| options("pods", "proxy", &Query::parse(""), rest).unwrap()["path"].take();
         assert_eq!([path(None), path(Some(""))], [Value::Null, json!("/")]);
+    }
+
+    #[test]
+    fn a_proxy_path_is_cleaned() {
+        for (path, expected) in
+            [("", ""), ("//", ""), ("//metrics", "metrics"), ("/../a/./b/../c d/", "a/c%20d/")]
+        {
+            assert_eq!(
+                Admitted { path: path.into(), ..Admitted::default() }.encoded_path(),
+                expected,
+                "{path}"
+            );
+        }
     }
 
     #[test]

@@ -64,7 +64,7 @@ async fn route(
             if context.what.verb != "get" && tunnel::is_upgrade(request.headers()) {
                 authorized.require_create().await?;
             }
-            let path = admission::admit(authorized, context, warnings).await?.encoded_path(&what.rest);
+            let path = admission::admit(authorized, context, warnings).await?.encoded_path();
             match what.resource.as_str() {
                 "pods" => proxy::pod(nodes, context, &path, request).await,
                 _ => proxy::service(nodes, context, &path, request).await,
@@ -76,7 +76,7 @@ async fn route(
             if tunnel::is_upgrade(request.headers()) {
                 authorized.require_create().await?;
             }
-            let path = admission::admit(authorized, context, warnings).await?.encoded_path(&what.rest);
+            let path = admission::admit(authorized, context, warnings).await?.encoded_path();
             proxy::node(nodes, context, &path, request).await
         }
         _ => Err(Status::no_such_resource()),

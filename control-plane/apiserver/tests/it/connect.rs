@@ -143,7 +143,7 @@ async fn a_connection_uses_the_options_that_admission_mutated() {
         (format!("{POD}/attach?container=c&stdin=true&stdout=true"), "/attach/default/p/c?output=1"),
         (format!("{POD}/portforward?ports=22,23"), "/portForward/default/p?port=8080"),
         ("/api/v1/nodes/n1/proxy/%73ecret?q=1".into(), "/a%20b%3F?q=1"),
-        ("/api/v1/nodes/n1/proxy/a%2Fb".into(), "/a%2Fb"),
+        ("/api/v1/nodes/n1/proxy/a%2Fb".into(), "/a/b"),
     ] {
         let response = cluster.admin().await.upgrading().open(Method::GET, &path, "", "").await;
         assert_eq!(response.status(), 101, "{path}");
