@@ -56,6 +56,7 @@ pub struct Request<'a> {
     pub(crate) row: &'a Resource,
     pub(crate) namespace: &'a str,
     pub(crate) name: &'a str,
+    pub(crate) submitted_name: &'a str,
     pub(crate) subresource: &'a str,
     pub(crate) operation: Operation,
     pub(crate) old: Option<&'a Value>,
@@ -149,6 +150,13 @@ impl<'a> Request<'a> {
     /// The object's name, or its `generateName` prefix if the name has not been generated yet.
     pub fn name(&self) -> &'a str {
         self.name
+    }
+
+    /// The name that the client sent, even if admission has renamed the object. If it sent none, this is empty
+    /// in the mutating phase, and the object's name in the validating phase.
+    #[doc(hidden)]
+    pub fn submitted_name(&self) -> &'a str {
+        self.submitted_name
     }
 
     /// The stored object that is being updated or deleted.

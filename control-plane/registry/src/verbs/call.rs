@@ -28,6 +28,7 @@ impl<'a> Call<'a> {
             caller,
             row,
             target,
+            submitted_name: &target.name,
             options,
             facet: Facet::Main,
             now,

@@ -35,6 +35,8 @@ pub(super) struct Write<'a> {
     pub(super) caller: &'a Caller,
     pub(super) row: &'a Resource,
     pub(super) target: &'a Target,
+    /// See [`Request::submitted_name`].
+    pub(super) submitted_name: &'a str,
     pub(super) options: &'a WriteOptions,
     pub(super) facet: Facet,
     pub(super) now: &'a str,
@@ -64,6 +66,7 @@ impl Write<'_> {
             row: self.row,
             namespace: &self.target.scope.namespace,
             name: &self.target.name,
+            submitted_name: self.submitted_name,
             subresource: &self.target.subresource,
             operation,
             old,

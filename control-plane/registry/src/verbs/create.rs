@@ -12,7 +12,7 @@ use crate::{
     contract::{Encoded, Written},
     limits,
     storage::Outcome,
-    strategy::NameRule,
+    strategy::{NameRule, rules::text},
     tree::{Unparsed, set, take},
 };
 
@@ -70,6 +70,7 @@ pub(super) async fn create_object(
     let prefix = object.at("/metadata/generateName").and_then(Value::as_str).filter(|text| !text.is_empty());
     let has_prefix = prefix.is_some();
     let prefix = prefix.filter(|_| meta::name(&object).is_empty()).map(str::to_owned);
+    let submitted_name = meta::name(&object).to_owned();
     let attempts = if prefix.is_some() || row.strategy.claims().is_some() || options.fence.is_some() {
         limits::CLAIM_ATTEMPTS_MAX
     } else {
@@ -88,7 +89,8 @@ pub(super) async fn create_object(
         let name = prefix.as_deref().unwrap_or_else(|| meta::name(&draft)).to_owned();
         let target = Target { name, ..target.clone() };
         let admission_warnings = Warnings::default();
-        let write = Write { target: &target, applied, ..call.write(row, &now, &admission_warnings) };
+        let write = call.write(row, &now, &admission_warnings);
+        let write = Write { target: &target, submitted_name: &submitted_name, applied, ..write };
         let is_plain = !applied && draft.at("/metadata/managedFields").is_none();
         let mut apart = (is_plain && write.can_split(Operation::Create).await?).then(Unparsed::default);
         // Mutating admission sees the submitted status, although it is never owned and usually not stored.
@@ -103,15 +105,17 @@ pub(super) async fn create_object(
             take(mutated.object_mut(), &["status"]);
         }
         mutated.unparsed = apart.unwrap_or_default();
-        if let Some(prefix) = prefix.as_ref().filter(|_| meta::name(mutated.object()).is_empty()) {
-            // Admission may have changed the prefix.
-            let changed = mutated.object().at("/metadata/generateName").and_then(Value::as_str);
-            let name = generate_name(row.strategy.name_rule(), changed.unwrap_or(prefix));
+        // Admission may rename the object, unless the request was authorized for the name in its URL.
+        metadata::identify(row, call.target, mutated.object_mut())?;
+        let final_prefix = text(mutated.object(), "/metadata/generateName");
+        if meta::name(mutated.object()).is_empty() && !final_prefix.is_empty() {
+            let name = generate_name(row.strategy.name_rule(), final_prefix);
             set(mutated.object_mut(), &["metadata", "name"], name);
         }
         metadata::begin(row, &now, mutated.object_mut());
         let target = Target { name: meta::name(mutated.object()).to_owned(), ..target.clone() };
-        let write = Write { target: &target, ..write };
+        let submitted_name = if submitted_name.is_empty() { &target.name } else { &submitted_name };
+        let write = Write { target: &target, submitted_name, ..write };
         let draft = mutated.object_mut();
         // Unless admission changed them, default labels also include those that the strategy generates.
         if has_default_labels && row.strategy.default_labels(draft) == draft.at("/metadata/labels") {

@@ -75,7 +75,7 @@ pub(super) fn clear_system_fields(object: &mut Value) {
     }
 }
 
-/// Restores the metadata that admission may not change. Admission may name a new object that has no name yet.
+/// Restores the metadata that a plugin may not change. It may name a new object that has no name yet.
 pub(super) fn keep_identity(before: &Value, after: &mut Value) {
     for field in SERVER_OWNED.into_iter().chain(["namespace", "resourceVersion"]) {
         copy(before, after, &["metadata", field]);
@@ -83,6 +83,27 @@ pub(super) fn keep_identity(before: &Value, after: &mut Value) {
     if !name(before).is_empty() {
         copy(before, after, &["metadata", "name"]);
     }
+}
+
+/// Rejects an update whose name, namespace or UID was changed by mutating admission. A removed namespace or
+/// UID is restored.
+pub(super) fn check_identity(row: &Resource, old: &Value, new: &mut Value) -> Result<(), Status> {
+    if row.namespaced && !namespace(new).is_empty() && namespace(new) != namespace(old) {
+        return Err(Status::bad_request(NAMESPACE_DIFFERS));
+    }
+    let new_uid = if uid(new).is_empty() { uid(old) } else { uid(new) };
+    for (field, before, after) in
+        [("metadata.name", name(old), name(new)), ("metadata.uid", uid(old), new_uid)]
+    {
+        if before != after {
+            let cause = Cause::invalid(field, &after.into(), IMMUTABLE);
+            return Err(Status::invalid(&row.group, &row.kind, name(new), vec![cause]));
+        }
+    }
+    for field in ["namespace", "uid"] {
+        copy(old, new, &["metadata", field]);
+    }
+    Ok(())
 }
 
 /// Gives an object without labels its kind's default labels. Returns whether it did.

@@ -144,6 +144,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         write.track(Some(&old), &mut new, apart.as_mut()).await?;
         let record = apart.as_ref().and_then(|unparsed| unparsed.managed_fields.as_deref());
         let mut mutated = write.mutate(Operation::Update, Some(&old), new).await?;
+        metadata::check_identity(row, &old, mutated.object_mut())?;
         write.check_update(&old, &mut mutated).await?;
         if matches!(facet, Facet::Main | Facet::Scale) {
             warnings.extend(row.strategy.warnings(Some(&old), mutated.object()));

@@ -646,3 +646,42 @@ async fn node_restriction_checks_a_write_before_and_after_its_mutation() {
         assert_eq!(outcome, (expected, calls), "{metadata}");
     }
 }
+
+#[tokio::test]
+async fn a_mutation_cannot_move_an_object_or_replace_its_identity() {
+    let (world, _) = with(|_, request| match request["object"]["data"]["change"].as_str() {
+        Some(field) => patch(&json!([{"op": "add", "path": format!("/metadata/{field}"), "value": "other"}])),
+        None => allow(),
+    })
+    .await;
+    configure(&world, "mutating", "a", json!([webhook("m", &["configmaps"], json!({}))])).await;
+    world.create("configmaps", config_map("c", json!({}))).await.unwrap();
+    for (field, of_post, of_apply, of_update) in
+        [("namespace", Some(400), Some(400), 400), ("name", None, Some(400), 422), ("uid", None, None, 422)]
+    {
+        let object = |name: &str| json!({"metadata": {"name": name}, "data": {"change": field}});
+        let code = |written: Result<Value, api::Status>| written.err().map(|refused| refused.code);
+        assert_eq!(code(world.create("configmaps", object(field)).await), of_post, "{field}");
+        let apply = PatchBody::Apply { object: object("new"), force: false };
+        assert_eq!(code(world.patch(&at("configmaps", "new"), apply).await), of_apply, "{field}");
+        assert_eq!(code(world.update("configmaps", object("c")).await), Some(of_update), "{field}");
+    }
+}
+
+#[tokio::test]
+async fn a_request_keeps_its_submitted_name_when_its_object_is_renamed() {
+    for (field, expected) in [("name", ["old", "old", "old"]), ("generateName", ["", "", "new"])] {
+        let (world, fake) = with(|name, _| match name {
+            "rename" => patch(&json!([{"op": "add", "path": "/metadata/name", "value": "new"}])),
+            _ => allow(),
+        })
+        .await;
+        let [rename, later] = ["rename", "later"].map(|name| webhook(name, &["configmaps"], json!({})));
+        configure(&world, "mutating", "a", json!([rename, later])).await;
+        configure(&world, "validating", "a", json!([later])).await;
+        world.create("configmaps", json!({"metadata": {field: "old"}})).await.unwrap();
+        let requests = fake.requests();
+        let names: Vec<_> = requests.iter().map(|one| one["name"].as_str().unwrap_or_default()).collect();
+        assert_eq!(names, expected);
+    }
+}

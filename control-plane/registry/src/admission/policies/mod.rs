@@ -87,7 +87,7 @@ async fn invocations<'p>(
     mut fails: impl FnMut(&'p Policy, Option<&'p Binding>, String),
 ) -> Result<Vec<Invocation<'p>>, Status> {
     let mut found = Vec::new();
-    let namespace = subject.namespace(Some(object));
+    let namespace = subject.namespace();
     for policy in policies {
         let resource_index = match subject.find_match(&policy.constraints, object).await {
             Ok(None) => continue,

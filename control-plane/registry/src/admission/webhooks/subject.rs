@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{GroupResource, GroupVersionKind, GroupVersionResource, Status, meta};
+use api::{GroupResource, GroupVersionKind, GroupVersionResource, Status};
 use expressions::Authorizer;
 use serde_json::{Value, json};
 
@@ -16,6 +16,7 @@ use crate::{
     catalog::Schema,
     conditions::Variables,
     contract::FieldValidation,
+    tree,
 };
 
 /// An admission request, together with the other API groups and versions that serve the same objects.
@@ -81,23 +82,20 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// Returns the object's name. On create it is read from the object, because it may be generated after the
-    /// first webhook call.
-    fn name<'o>(&'o self, object: Option<&'o Value>) -> &'o str {
-        let is_new = self.request.operation() == Operation::Create && self.request.subresource().is_empty();
-        object.filter(|_| is_new).map_or(self.request.name(), meta::name)
-    }
-
     /// Returns the request's namespace. A Namespace object uses its own name.
-    pub(in crate::admission) fn namespace<'o>(&'o self, object: Option<&'o Value>) -> &'o str {
-        if self.request.is_for("", "namespaces") { self.name(object) } else { self.request.namespace() }
+    pub(in crate::admission) fn namespace(&self) -> &'a str {
+        if self.request.is_for("", "namespaces") {
+            self.request.submitted_name()
+        } else {
+            self.request.namespace()
+        }
     }
 
     /// Whether the rules match the request, ignoring label selectors.
     pub(in crate::admission) fn is_named(&self, constraints: &Constraints) -> bool {
         let (operation, subresource, name) =
-            (self.request.operation(), self.request.subresource(), self.request.name());
-        let attributes = RequestAttributes { operation, subresource, namespace: self.namespace(None), name };
+            (self.request.operation(), self.request.subresource(), self.request.submitted_name());
+        let attributes = RequestAttributes { operation, subresource, namespace: self.namespace(), name };
         constraints.match_rules(attributes, &self.resources).is_some()
     }
 
@@ -113,8 +111,8 @@ impl<'a> Subject<'a> {
         let attributes = RequestAttributes {
             operation: request.operation(),
             subresource: request.subresource(),
-            namespace: self.namespace(present),
-            name: self.name(present),
+            namespace: self.namespace(),
+            name: request.submitted_name(),
         };
         constraints.find(request, attributes, &self.resources, request.old_object(), present).await
     }
@@ -187,13 +185,18 @@ impl<'a> Subject<'a> {
         versioned: Value,
     ) -> Result<Value, Status> {
         let request = self.request;
-        let is_new = request.operation() == Operation::Create && request.subresource().is_empty();
-        let name = Some(meta::name(&versioned).to_owned()).filter(|name| is_new && !name.is_empty());
+        let identity =
+            ["name", "namespace", "uid"].map(|field| (field, versioned["metadata"].get(field).cloned()));
         let taken = request.convert_back(self.row(named), before, versioned).await;
         let mut taken = taken.map_err(|why| Status::internal(why.message))?;
-        // Unlike a plugin, a webhook or policy may rename a new object.
-        if let Some(name) = name.filter(|_| request.stores_object()) {
-            crate::tree::set(&mut taken, &["metadata", "name"], name);
+        // Unlike a plugin, a webhook or policy can change these. They are checked after the mutating phase.
+        if request.stores_object() && request.subresource() != "scale" {
+            for (field, value) in identity {
+                match value {
+                    Some(value) => tree::set(&mut taken, &["metadata", field], value),
+                    None => _ = tree::take(&mut taken, &["metadata", field]),
+                }
+            }
         }
         Ok(taken)
     }
@@ -214,8 +217,8 @@ impl<'a> Subject<'a> {
             request_resource: &self.resources[0],
             subresource: request.subresource(),
             // Webhooks and policies recognize the deletion of a collection by its missing name.
-            name: if request.is_collection() { "" } else { self.name(object) },
-            namespace: self.namespace(object),
+            name: if request.is_collection() { "" } else { request.submitted_name() },
+            namespace: self.namespace(),
             operation: request.operation().word(),
             caller: request.user(),
             object,
