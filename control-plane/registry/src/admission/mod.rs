@@ -249,6 +249,12 @@ pub(crate) async fn mutate(request: &Request<'_>, mut object: Value) -> Result<M
     if !request.is_admitted {
         request.options.admission.mutate(request, &mut object).await?;
     }
+    // Every change by a webhook or policy causes a second round, and may have added unknown fields.
+    if request.rounds.is_second_wanted()
+        && let Some(location) = &request.row.location
+    {
+        location.prune(&mut object);
+    }
     if request.operation == Operation::Create {
         protected::drop_keys(request, &mut object);
     }

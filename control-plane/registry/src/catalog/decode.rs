@@ -136,10 +136,18 @@ fn identify(kind: &GroupVersionKind, body: &mut Value) -> Result<(), Status> {
     Ok(())
 }
 
-/// Decodes an object again after admission mutated it: checks types, prunes unknown fields and applies
-/// defaults.
+/// Decodes an object again after admission mutated it: checks types and applies defaults. Unknown fields are
+/// pruned, except in a custom resource, which keeps them until the end of the mutating phase.
 pub(crate) fn after_mutation(row: &Resource, object: &mut Value) -> Result<(), Status> {
-    check(&row.gvk(), row.schema.as_ref(), object, FieldValidation::Ignore)?;
+    let kind = row.gvk();
+    if let Some(schema) = row.schema.as_ref().filter(|schema| schema.table().is_custom()) {
+        require_custom_kind(&kind, Some(schema), object)?;
+        identify(&kind, object)?;
+        schema::check(schema.table(), schema.ty, object, false)
+            .map_err(|why| schema::cannot_be_handled(&kind, &why.message))?;
+    } else {
+        check(&kind, row.schema.as_ref(), object, FieldValidation::Ignore)?;
+    }
     to_stored(row, object);
     Ok(())
 }

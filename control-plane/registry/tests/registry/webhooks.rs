@@ -685,3 +685,23 @@ async fn a_request_keeps_its_submitted_name_when_its_object_is_renamed() {
         assert_eq!(names, expected);
     }
 }
+
+#[tokio::test]
+async fn later_mutating_webhooks_see_an_unknown_field_of_a_custom_resource() {
+    let (world, fake) = with(|name, _| match name {
+        "add" => patch(&json!([{"op": "add", "path": "/spec/unknown", "value": 1}])),
+        _ => allow(),
+    })
+    .await;
+    world.define().await;
+    configure(
+        &world,
+        "mutating",
+        "a",
+        json!(["add", "later"].map(|name| webhook(name, &["boats"], json!({})))),
+    )
+    .await;
+    let created = world.create_at(&boats("v1", ""), boat("b", json!({"sail": "gaff"}))).await.unwrap();
+    assert_eq!(fake.requests()[1]["object"]["spec"]["unknown"], 1);
+    assert_eq!(created["spec"].get("unknown"), None);
+}
