@@ -1,6 +1,6 @@
 //! Audit annotations added by admission to a request's audit event.
 //!
-//! The number of annotations and the size of each value are bounded.
+//! The number of annotations is bounded, and so is the size of each value other than a webhook's patch.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -39,13 +39,20 @@ impl AuditAnnotations {
     /// Adds an annotation. As upstream, the first value for a key wins, and keys that are not prefixed
     /// qualified names are ignored.
     pub fn add(&self, key: &str, value: impl FnOnce() -> String) {
+        self.add_whole(key, || {
+            let mut value = value();
+            value.truncate(value.floor_char_boundary(limits::AUDIT_ANNOTATION_BYTES_MAX));
+            value
+        });
+    }
+
+    /// Like [`add`](Self::add), for JSON that truncation would make invalid.
+    pub(crate) fn add_whole(&self, key: &str, value: impl FnOnce() -> String) {
         let Some(recorded) = &self.0 else { return };
         let mut annotations = recorded.annotations.lock();
         let is_key = key.contains('/') && api::names::is_qualified_name(key);
         if is_key && annotations.len() < limits::AUDIT_ANNOTATIONS_MAX && !annotations.contains_key(key) {
-            let mut value = value();
-            value.truncate(value.floor_char_boundary(limits::AUDIT_ANNOTATION_BYTES_MAX));
-            annotations.insert(key.to_owned(), value);
+            annotations.insert(key.to_owned(), value());
         }
     }
 }

@@ -705,3 +705,14 @@ async fn later_mutating_webhooks_see_an_unknown_field_of_a_custom_resource() {
     assert_eq!(fake.requests()[1]["object"]["spec"]["unknown"], 1);
     assert_eq!(created["spec"].get("unknown"), None);
 }
+
+#[tokio::test]
+async fn a_large_patch_is_audited_whole() {
+    let (world, _) =
+        with(|_, _| patch(&json!([{"op": "add", "path": "/data/k", "value": "x".repeat(20_000)}]))).await;
+    configure(&world, "mutating", "a", json!([webhook("m", &["configmaps"], json!({}))])).await;
+    let options = WriteOptions { audit: registry::AuditAnnotations::recorded(true), ..World::strict() };
+    world.create_with("configmaps", config_map("c", json!({})), &options).await.unwrap();
+    let recorded = &options.audit.all()["patch.webhook.admission.k8s.io/round_0_index_0"];
+    assert_eq!(serde_json::from_str::<Value>(recorded).unwrap()["patchType"], "JSONPatch");
+}

@@ -169,7 +169,7 @@ async fn change(
     let after = subject.merge_view(resource_index, object, patch::apply(seen, &operations)?).await?;
     let audit = &subject.request.write_options().audit;
     if audit.includes_contents() {
-        audit.add(&format!("patch.webhook.admission.k8s.io/{call}"), || {
+        audit.add_whole(&format!("patch.webhook.admission.k8s.io/{call}"), || {
             let patch: Option<Value> =
                 response.patch.as_deref().and_then(|text| api::json::from_slice(text).ok());
             audit_value(webhook, &format!(r#""patch":{},"patchType":"JSONPatch""#, patch.unwrap_or_default()))
