@@ -545,8 +545,8 @@ pub const WEBHOOK_RETRIES_MAX: usize = 10;
 /// Maximum cached webhook clients, as upstream. Each has a connection pool for one endpoint.
 pub const WEBHOOK_CLIENTS_MAX: usize = 200;
 
-/// Maximum number of concurrent calls to one webhook. A third of the server's concurrency limit is high
-/// enough that calls queue only if the webhook hangs.
+/// Maximum number of concurrent calls to one token, authorization or audit webhook. A third of the server's
+/// concurrency limit is high enough that calls queue only if the webhook hangs.
 pub const WEBHOOK_CALLS_MAX: usize = CONCURRENCY_LIMIT / 3;
 
 /// Maximum size of an audit event; larger events omit their objects. Fits a 1.5 MB object in both the request

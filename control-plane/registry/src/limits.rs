@@ -190,9 +190,6 @@ pub const CONVERSION_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Capacity of the webhook conversion cache in bytes, counting inputs and outputs: a few thousand typical
 /// objects.
 pub const CONVERTED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Maximum concurrent validating webhook calls per request, more than any cluster configures for one
-/// resource.
-pub const WEBHOOKS_PARALLEL: usize = 64;
 /// Interval between reloads of the encryption configuration.
 pub const ENCRYPTION_FILE_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between encryption configuration reloads triggered by a value with an unknown key.

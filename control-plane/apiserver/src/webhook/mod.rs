@@ -7,6 +7,9 @@
 //! As in kube-apiserver, connections use HTTP/1.1, because HTTP/2 multiplexing would send all calls to a
 //! single endpoint of a Service. Only a webhook on a loopback address is offered HTTP/2. Redirects are not
 //! followed. The registry builds the requests and interprets the responses.
+//!
+//! Calls are never queued, because the wait would count toward the timeout after which a webhook may be ignored.
+//! Their number is bounded by that of the requests in flight.
 
 pub(crate) mod cache;
 mod connect;
@@ -24,11 +27,10 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{Request, header};
-use http_client::tls::Trust;
+use http_client::{Client, tls::Trust};
 use registry::outbound::{CallError, Webhooks};
 use rustls::ClientConfig;
 use serde_json::Value;
-use tokio::sync::Semaphore;
 
 pub use connect::Connector;
 pub use destination::Service;
@@ -54,13 +56,6 @@ struct Key {
     bundle: Vec<u8>,
 }
 
-/// An HTTP client with its connection pool.
-struct Client {
-    http: http_client::Client,
-    /// Limits concurrent calls.
-    permits: Semaphore,
-}
-
 impl Caller {
     /// Creates a webhook client that connects through `connector`.
     pub fn new(connector: Connector) -> Self {
@@ -79,16 +74,13 @@ impl Caller {
             if to.is_loopback() {
                 Arc::make_mut(&mut tls).alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
             }
-            let http =
-                http_client::Client::builder(tls).dial(self.connector.dial(to.service.clone())).build();
-            Ok(Arc::new(Client { http, permits: Semaphore::new(limits::WEBHOOK_CALLS_MAX) }))
+            Ok(Arc::new(Client::builder(tls).dial(self.connector.dial(to.service.clone())).build()))
         })
     }
 
     async fn post(&self, destination: &Destination, url: &str, body: Bytes) -> Result<Bytes, CallError> {
         let unreachable = |why: String| CallError::Unreachable { url: url.to_owned(), why };
         let client = self.client(destination).map_err(unreachable)?;
-        let _permit = client.permits.acquire().await.expect("the semaphore is never closed");
         let mut retries = 0;
         let response = loop {
             let request = Request::post(url)
@@ -98,7 +90,7 @@ impl Caller {
                 .body(http_client::full(body.clone()))
                 .map_err(|why| unreachable(why.to_string()))?;
             let response =
-                client.http.request(request).await.map_err(|why| unreachable(failure::explain(&why)))?;
+                client.request(request).await.map_err(|why| unreachable(failure::explain(&why)))?;
             match retry_after(&response).filter(|_| retries < limits::WEBHOOK_RETRIES_MAX) {
                 Some(delay) => tokio::time::sleep(delay).await,
                 None => break response,

@@ -716,3 +716,15 @@ async fn a_large_patch_is_audited_whole() {
     let recorded = &options.audit.all()["patch.webhook.admission.k8s.io/round_0_index_0"];
     assert_eq!(serde_json::from_str::<Value>(recorded).unwrap()["patchType"], "JSONPatch");
 }
+
+#[tokio::test(start_paused = true)]
+async fn all_validating_webhooks_are_called_at_once() {
+    let world = world().await;
+    world.registry.set_webhooks(Arc::new(Hanging));
+    let fields = json!({"failurePolicy": "Ignore", "timeoutSeconds": 5});
+    let all = (0..100).map(|n| webhook(&format!("w{n}"), &["configmaps"], fields.clone()));
+    configure(&world, "validating", "all", all.collect()).await;
+    let started = tokio::time::Instant::now();
+    world.create("configmaps", config_map("c", json!({}))).await.unwrap();
+    assert_eq!(started.elapsed().as_secs(), 5);
+}

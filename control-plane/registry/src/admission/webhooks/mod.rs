@@ -25,7 +25,7 @@ use std::{
 };
 
 use api::Status;
-use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
+use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -204,24 +204,13 @@ pub(super) async fn validate(request: &Request<'_>, object: &Value) -> Result<()
         }
         concerned.push((webhook, resource_index));
     }
-    let batches = concerned.len().div_ceil(limits::WEBHOOKS_PARALLEL).max(1);
-    let recovery_timeout = limits::RECOVERY_WEBHOOK_TIMEOUT.div_f64(batches as f64);
     let calls = concerned.iter().enumerate();
-    let verdicts: Vec<_> = calls
+    let verdicts: FuturesUnordered<_> = calls
         .map(|(at, (webhook, resource_index))| {
-            call_validating(
-                &subject,
-                object,
-                webhook,
-                at,
-                *resource_index,
-                &versioned[resource_index],
-                recovery_timeout,
-            )
+            call_validating(&subject, object, webhook, at, *resource_index, &versioned[resource_index])
         })
         .collect();
-    let verdicts: Vec<Result<(), Status>> =
-        stream::iter(verdicts).buffer_unordered(limits::WEBHOOKS_PARALLEL).collect().await;
+    let verdicts: Vec<Result<(), Status>> = verdicts.collect().await;
     verdicts.into_iter().collect()
 }
 
@@ -232,7 +221,6 @@ fn call_validating<'a>(
     at: usize,
     resource_index: usize,
     versioned: &'a VersionedObjects,
-    recovery_timeout: Duration,
 ) -> BoxFuture<'a, Result<(), Status>> {
     let verdict = async move {
         let response = call::invoke(
@@ -242,7 +230,7 @@ fn call_validating<'a>(
             resource_index,
             versioned,
             Phase::Validating,
-            recovery_timeout,
+            limits::RECOVERY_WEBHOOK_TIMEOUT,
         )
         .await;
         response.map(drop).or_else(|failure| {
