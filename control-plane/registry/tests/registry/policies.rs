@@ -474,3 +474,14 @@ async fn each_failed_mutation_is_a_cause_of_the_error() {
     let refused = world.create("configmaps", config_map("c", json!({}))).await.unwrap_err();
     assert_eq!(refused.details.unwrap().causes.len(), 2);
 }
+
+#[tokio::test]
+async fn the_conditions_of_a_mutating_policy_are_evaluated_in_both_rounds() {
+    let world = world().await;
+    let spec = json!({"reinvocationPolicy": "Never",
+        "matchConditions": [{"name": "a", "expression": "object.metadata.labels.a == 'x'"}],
+        "mutations": [json_patch("JSONPatch{op: 'remove', path: '/metadata/labels/a'}")]});
+    bind(&world, "mutating", "p", spec, json!({})).await;
+    let refused = world.create("configmaps", config_map("c", json!({"a": "x", "b": "x"}))).await.unwrap_err();
+    assert!(refused.message.contains("no such key: a"), "{refused}");
+}

@@ -73,9 +73,6 @@ impl Mutation {
             let Invocation { policy, binding, resource_index, parameters } = invocation;
             let key = [binding.name.as_str(), meta::namespace(parameters), meta::name(parameters)];
             let key = key.map(str::to_owned);
-            if is_second && !self.repeated.contains(&key) {
-                continue;
-            }
             // The conditions are evaluated once, because a mutation often makes its own condition false.
             if !policy.conditions.is_empty() {
                 let variables = subject.cel_variables(*resource_index, object).await;
@@ -89,6 +86,10 @@ impl Mutation {
                 if holds != Ok(true) {
                     continue;
                 }
+            }
+            // As upstream, a condition that fails in the second round counts even if the policy is not repeated.
+            if is_second && !self.repeated.contains(&key) {
+                continue;
             }
             if policy.is_reinvoked {
                 self.repeated.insert(key);
