@@ -229,6 +229,9 @@ pub const BOOTSTRAP_PARALLEL: usize = 32;
 /// policies to add a few annotations each.
 pub const AUDIT_ANNOTATIONS_MAX: usize = 256;
 
+/// Maximum size of the `valueExpression` of a policy's audit annotation in bytes, as upstream.
+pub const AUDIT_EXPRESSION_BYTES_MAX: usize = 5 * 1024;
+
 /// Maximum size of an audit annotation value in bytes. Matches upstream's limit for admission policies.
 pub const AUDIT_ANNOTATION_BYTES_MAX: usize = 10 * 1024;
 /// Maximum attempts by a registering node to take over the placeholder Node that reserves its name. A

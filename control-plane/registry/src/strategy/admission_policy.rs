@@ -13,7 +13,7 @@ use super::{
     rules::{self, items, one_of, text},
     webhook,
 };
-use crate::policy;
+use crate::{limits, policy};
 
 /// The strategy for validating and mutating admission policies.
 pub(crate) struct Policy {
@@ -53,7 +53,7 @@ impl Strategy for Policy {
         if self.mutates {
             mutations(spec, causes);
         } else {
-            validations(spec, causes);
+            validations(api::meta::name(object), spec, causes);
         }
         for fault in policy::faults(spec) {
             causes.push(Cause::invalid(format!("spec.{}", fault.path), &fault.expression.into(), &fault.why));
@@ -107,7 +107,7 @@ fn resources(path: &str, constraints: &Value, mutates: bool, causes: &mut Vec<Ca
     }
 }
 
-fn validations(spec: &Value, causes: &mut Vec<Cause>) {
+fn validations(name: &str, spec: &Value, causes: &mut Vec<Cause>) {
     const REASONS: [&str; 4] = ["Forbidden", "Invalid", "RequestEntityTooLarge", "Unauthorized"];
     let is_empty = |field: &str| items(spec.get(field)).next().is_none();
     if is_empty("validations") && is_empty("auditAnnotations") {
@@ -139,7 +139,16 @@ fn validations(spec: &Value, causes: &mut Vec<Cause>) {
     }
     for (at, annotation) in items(spec.get("auditAnnotations")).enumerate() {
         let path = format!("spec.auditAnnotations[{at}]");
-        super::rules::qualified_name(&format!("{path}.key"), text(annotation, "/key"), causes);
+        // The audit log has the policy's name as the key's prefix.
+        rules::qualified_name(
+            &format!("{path}.key"),
+            &format!("{name}/{}", text(annotation, "/key")),
+            causes,
+        );
+        if text(annotation, "/valueExpression").trim().len() > limits::AUDIT_EXPRESSION_BYTES_MAX {
+            let why = format!("must not exceed {} bytes in length", limits::AUDIT_EXPRESSION_BYTES_MAX);
+            causes.push(Cause::required(format!("{path}.valueExpression"), &why));
+        }
         let value = annotation.get("valueExpression");
         required(&format!("{path}.valueExpression"), value, "valueExpression is not specified", causes);
     }

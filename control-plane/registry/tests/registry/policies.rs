@@ -485,3 +485,15 @@ async fn the_conditions_of_a_mutating_policy_are_evaluated_in_both_rounds() {
     let refused = world.create("configmaps", config_map("c", json!({"a": "x", "b": "x"}))).await.unwrap_err();
     assert!(refused.message.contains("no such key: a"), "{refused}");
 }
+
+#[tokio::test]
+async fn an_audit_annotation_has_an_unprefixed_key_and_a_short_expression() {
+    let world = world().await;
+    for (key, length, field) in [("example.com/a", 1, "key"), ("a", 5 * 1024, "valueExpression")] {
+        let annotation = json!({"key": key, "valueExpression": format!("'{}'", "x".repeat(length))});
+        let spec = json!({"matchConstraints": config_maps(), "auditAnnotations": [annotation]});
+        let policy = json!({"metadata": {"name": "p"}, "spec": spec});
+        let refused = world.create("validatingadmissionpolicies", policy).await.unwrap_err();
+        assert!(refused.message.contains(&format!("spec.auditAnnotations[0].{field}")), "{refused}");
+    }
+}
