@@ -110,7 +110,7 @@ pub struct Expression {
     patterns: Arc<Patterns>,
     pattern_bytes_max: usize,
     pub(crate) pattern_cost: usize,
-    /// The variables (`a`) and their fields (`a.b`) that the expression reads.
+    /// The variables (`a`) and their fields (`a.b`) that the expression reads. `a.*` stands for any field.
     reads: BTreeSet<String>,
 }
 
@@ -161,7 +161,8 @@ impl Expression {
         &self.of
     }
 
-    /// Whether the expression reads a variable (`oldSelf`), or a field of one (`variables.a`).
+    /// Whether the expression reads a variable (`oldSelf`), or a field of one (`variables.a`). `variables.*`
+    /// tells whether it uses the variable as a whole, through which it may read any field.
     pub fn reads(&self, name: &str) -> bool {
         self.reads.contains(name)
     }
@@ -197,14 +198,13 @@ fn collect(node: &Node, environment: &Environment, reads: &mut BTreeSet<String>)
         Kind::Literal(_) => {}
         Kind::Ident(name) => {
             if environment.position(name).is_some() {
-                reads.insert(name.clone());
+                reads.extend([name.clone(), format!("{name}.*")]);
             }
         }
         Kind::Select { operand, field, .. } => {
-            if let Kind::Ident(name) = &operand.kind {
-                reads.insert(format!("{name}.{field}"));
-            }
-            collect(operand, environment, reads);
+            let Kind::Ident(name) = &operand.kind else { return collect(operand, environment, reads) };
+            reads.insert(format!("{name}.{field}"));
+            reads.extend(environment.position(name).map(|_| name.clone()));
         }
         Kind::Call(call) => call.target.as_deref().into_iter().chain(&call.args).for_each(|node| {
             collect(node, environment, reads);

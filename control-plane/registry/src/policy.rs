@@ -52,9 +52,31 @@ pub(crate) struct Expressions {
 }
 
 impl Expressions {
-    /// Compiles the `spec` of a stored validating or mutating admission policy.
+    /// Compiles the `spec` of a stored validating or mutating admission policy, without the variables that
+    /// nothing reads.
     pub(crate) fn of_stored(spec: &Value) -> Self {
-        Self::typed(spec, &Type::Dyn, &Type::Dyn, true)
+        let mut policy = Self::typed(spec, &Type::Dyn, &Type::Dyn, true);
+        let mut used: Vec<(String, Compiled)> = Vec::new();
+        for (name, variable) in std::mem::take(&mut policy.variables).into_iter().rev() {
+            let field = format!("variables.{name}");
+            let is_read = (policy.results().chain(used.iter().map(|(_, later)| later)))
+                .filter_map(|reader| reader.expression.as_ref().ok())
+                .any(|reader| reader.reads(&field) || reader.reads("variables.*"));
+            if is_read {
+                used.push((name, variable));
+            }
+        }
+        used.reverse();
+        Self { variables: used, ..policy }
+    }
+
+    /// Returns the expressions other than the variables.
+    fn results(&self) -> impl Iterator<Item = &Compiled> {
+        let rules = self.validations.iter().map(|validation| &validation.rule);
+        let messages =
+            self.validations.iter().filter_map(|validation| validation.message_expression.as_ref());
+        let changes = self.changes.iter().map(|(Change::Apply(of) | Change::Patch(of))| of);
+        rules.chain(messages).chain(self.audit_annotations.iter().map(|(_, value)| value)).chain(changes)
     }
 
     /// Compiles a policy with known object and parameter types.

@@ -497,3 +497,22 @@ async fn an_audit_annotation_has_an_unprefixed_key_and_a_short_expression() {
         assert!(refused.message.contains(&format!("spec.auditAnnotations[0].{field}")), "{refused}");
     }
 }
+
+#[tokio::test]
+async fn the_variables_that_a_policy_names_share_a_budget() {
+    // Each search has almost the maximum cost of one expression.
+    let search = "object.data.k.contains(object.data.k)";
+    let mut variables: Vec<_> =
+        (0..12).map(|n| json!({"name": format!("v{n}"), "expression": search})).collect();
+    variables.push(json!({"name": "last", "expression": "variables.v11"}));
+    let all = (0..12).map(|n| format!("variables.v{n}")).collect::<Vec<_>>().join(" && ");
+    for (expression, code) in
+        [("variables.last", None), ("dyn(variables).v0 == true", None), (all.as_str(), Some(422))]
+    {
+        let world = world().await;
+        let spec = json!({"variables": variables, "validations": [{"expression": expression}]});
+        bind(&world, "validating", "p", spec, json!({"validationActions": ["Deny"]})).await;
+        let object = json!({"metadata": {"name": "c"}, "data": {"k": "x".repeat(9_900)}});
+        assert_eq!(world.create("configmaps", object).await.err().map(|why| why.code), code, "{expression}");
+    }
+}

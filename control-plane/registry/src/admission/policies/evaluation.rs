@@ -9,16 +9,18 @@ const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
 /// Returns the CEL variable bindings for a policy's validations and mutations, including `variables`. The
-/// policy's variables are evaluated in order and can reference earlier ones. Each has its own budget, so that
-/// a variable that is never read cannot make the policy fail.
+/// policy's variables are evaluated in order and can reference earlier ones. They share a budget. A
+/// variable that fails or exceeds it makes the policy fail only if it is read.
 pub(super) fn with_variables<'a>(inputs: &Variables<'a>, policy: &'a Policy) -> Bindings<'a> {
     let common = inputs.bindings();
     let mut fields: Vec<(String, Result<CelValue<'a>, EvaluationError>)> = Vec::new();
+    let mut budget = Budget::new(Budget::OBJECT);
     for (name, variable) in &policy.expressions.variables {
         let result = match &variable.expression {
+            Ok(_) if budget.remaining() == 0 => Err(EvaluationError::OutOfBudget),
             Ok(expression) => {
                 let bindings = common.clone().fields("variables", fields.iter().cloned());
-                expression.evaluate(&bindings, &mut Budget::new(Budget::OBJECT))
+                expression.evaluate(&bindings, &mut budget)
             }
             Err(why) => Err(EvaluationError::Failed(why.clone())),
         };
