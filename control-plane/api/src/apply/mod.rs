@@ -79,14 +79,11 @@ pub fn apply(
     let live = live.unwrap_or(&empty);
     let mut managers = Managers::read(live)?;
     let exists = *live != empty;
-    if managers.is_empty() && exists {
+    if managers.is_empty() && exists && manager.subresource != "scale" {
         // The object has no `managedFields`, so attribute its existing fields to the placeholder manager
-        // `before-first-apply`.
+        // `before-first-apply`. For `scale`, the caller does so, because only the replica count matters.
         let mut fields = walk::compare(table, ty, &empty, live).changed();
         fields.strip_identity();
-        if manager.subresource == "scale" {
-            fields = fields.intersect(&walk::fields(table, ty, applied));
-        }
         managers.add_update(&Manager { name: BEFORE_FIRST_APPLY, ..manager.clone() }, fields);
     }
     let mut named = walk::fields(table, ty, applied);
@@ -198,7 +195,8 @@ fn without_managed_fields(object: &Value) -> Value {
 }
 
 /// Upstream's manager name for the existing fields of an object without `managedFields`.
-const BEFORE_FIRST_APPLY: &str = "before-first-apply";
+#[doc(hidden)]
+pub const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 /// The field manager that kubectl uses for server-side apply.
 const KUBECTL: &str = "kubectl";

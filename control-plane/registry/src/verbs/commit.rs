@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{
     Core,
     facet::{self, Facet},
-    fence, list_limits, metadata, quota,
+    fence, list_limits, metadata, quota, scale,
     versions::OtherVersions,
     zero_values,
 };
@@ -173,7 +173,8 @@ impl Write<'_> {
         // Conversion webhooks need complete custom resources.
         let is_converted = self.row.location.as_ref().is_some_and(|at| at.kind.version != self.row.version);
         let is_seen = self.row.is_custom() && is_converted || self.row.has(WriteRule::ParsedWhole);
-        Ok(!is_seen && !self.is_restore() && !admission::is_inspected(&self.request(operation, None)).await?)
+        let reads_owners = self.is_restore() || self.facet == Facet::Scale;
+        Ok(!is_seen && !reads_owners && !admission::is_inspected(&self.request(operation, None)).await?)
     }
 
     /// Returns the spec fields that this write does not read. They may stay unparsed if the write [allows
@@ -199,11 +200,33 @@ impl Write<'_> {
         &self,
         old: Option<&Value>,
         object: &mut Value,
-        mut apart: Option<&mut Unparsed>,
+        apart: Option<&mut Unparsed>,
     ) -> Result<(), Status> {
         if self.applied {
             return Ok(());
         }
+        // Upstream tracks a `Scale`, which has only the entries that own the count, and omits a count of zero.
+        let mut is_zero = false;
+        if let Some(old) = old.filter(|_| self.facet == Facet::Scale) {
+            let is_same = scale::replicas(self.row, old) == scale::replicas(self.row, object);
+            if is_same || !scale::is_owned(self.core, self.row, old) {
+                return Ok(());
+            }
+            is_zero = scale::take_zero(self.row, object);
+        }
+        self.track_changes(old, object, apart).await?;
+        if is_zero {
+            scale::set_replicas(self.row, object, 0.into());
+        }
+        Ok(())
+    }
+
+    async fn track_changes(
+        &self,
+        old: Option<&Value>,
+        object: &mut Value,
+        mut apart: Option<&mut Unparsed>,
+    ) -> Result<(), Status> {
         if let Some(old) = old {
             self.normalize(old, object);
             let versions = OtherVersions::new(self.core, self.row);

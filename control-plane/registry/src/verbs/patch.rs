@@ -13,7 +13,7 @@ use api::{
 use serde_json::{Value, json};
 
 use super::{
-    Call,
+    Call, Core,
     core::check_scope,
     create::create_object,
     facet::Facet,
@@ -43,7 +43,7 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
         return Err(unsupported_format());
     }
     let (kind, schema, versions) = (facet.kind(&row), facet.schema(&row), OtherVersions::new(core, &row));
-    let patcher = Patcher { row: &row, target, options, facet, kind, schema, versions };
+    let patcher = Patcher { core, row: &row, target, options, facet, kind, schema, versions };
     // A new object starts with some fields that the apply does not own, such as the status of a Node.
     let mut initial = Vec::new();
     if let PatchBody::Apply { object, .. } = &mut body {
@@ -127,6 +127,7 @@ fn unsupported_format() -> Status {
 }
 
 struct Patcher<'a> {
+    core: &'a Core,
     row: &'a Resource,
     target: &'a Target,
     options: &'a WriteOptions,
@@ -211,7 +212,9 @@ impl Patcher<'_> {
         if let Some(replicas) = applied.pointer("/spec/replicas") {
             scale::set_replicas(self.row, &mut parent, replicas.clone());
         }
-        self.applied(self.row.schema.as_ref(), Some(old), &parent, force)
+        let mut live = old.clone();
+        scale::assign_unowned(self.core, self.row, &mut live);
+        self.applied(self.row.schema.as_ref(), Some(&live), &parent, force)
     }
 
     fn apply_patch(&self, view: &Value, body: &PatchBody) -> Result<Value, Status> {

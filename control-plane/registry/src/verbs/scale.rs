@@ -1,11 +1,12 @@
 //! The `scale` subresource, which presents any replicated resource as an autoscaling/v1 `Scale`.
 
-use api::{Status, selector::terms, status::Cause};
+use api::{Status, apply, selector::terms, status::Cause};
 use serde_json::{Value, json};
 
-use super::facet::with_claims;
+use super::{Core, facet::with_claims};
 use crate::{
     Resource,
+    admission::Lookup,
     catalog::ScalePaths,
     strategy::{NameRule, rules},
     tree::{set, take},
@@ -93,8 +94,46 @@ pub(super) fn with_replicas(row: &Resource, old: &Value, body: &Value) -> Result
 
 /// Sets the desired replica count of an object.
 pub(super) fn set_replicas(row: &Resource, object: &mut Value, replicas: Value) {
+    set(object, &replicas_path(row), replicas);
+}
+
+/// Removes the desired replica count if it is zero, as a `Scale` does. Returns whether it was.
+pub(super) fn take_zero(row: &Resource, object: &mut Value) -> bool {
+    replicas(row, object) == 0 && take(object, &replicas_path(row)).is_some()
+}
+
+/// Returns the desired replica count, or zero if there is none.
+pub(super) fn replicas(row: &Resource, object: &Value) -> i64 {
+    count(row, object, |paths| &paths.wanted, "/spec/replicas").and_then(Value::as_i64).unwrap_or(0)
+}
+
+/// Whether any field manager owns the replica count, whose path can differ between API versions.
+pub(super) fn is_owned(core: &Core, row: &Resource, object: &Value) -> bool {
+    let others = Lookup::equivalents(core, row, "scale");
+    rules::items(object["metadata"].get("managedFields")).any(|entry| {
+        let version = others.iter().find(|other| entry["apiVersion"] == other.api_version());
+        let path = replicas_path(version.map_or(row, |other| &**other));
+        path.iter().try_fold(&entry["fieldsV1"], |at, key| at.get(format!("f:{key}"))).is_some()
+    })
+}
+
+/// Gives a replica count that is not zero to a placeholder if it has no owner, so that an apply must be forced
+/// to change it.
+pub(super) fn assign_unowned(core: &Core, row: &Resource, object: &mut Value) {
+    if replicas(row, object) == 0 || is_owned(core, row, object) {
+        return;
+    }
+    let fields = replicas_path(row).iter().rfold(json!({}), |below, key| json!({format!("f:{key}"): below}));
+    let entry = json!({"manager": apply::BEFORE_FIRST_APPLY, "operation": "Update", "subresource": "scale",
+        "apiVersion": row.api_version(), "fieldsType": "FieldsV1", "fieldsV1": fields});
+    let entries: Value =
+        rules::items(object["metadata"].get("managedFields")).cloned().chain([entry]).collect();
+    set(object, &["metadata", "managedFields"], entries);
+}
+
+fn replicas_path(row: &Resource) -> Vec<&str> {
     match &row.scale {
-        None => set(object, &["spec", "replicas"], replicas),
-        Some(paths) => set(object, &paths.wanted.iter().map(String::as_str).collect::<Vec<_>>(), replicas),
+        None => vec!["spec", "replicas"],
+        Some(paths) => paths.wanted.iter().map(String::as_str).collect(),
     }
 }

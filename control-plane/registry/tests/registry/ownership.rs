@@ -164,3 +164,26 @@ async fn the_first_apply_to_a_subresource_assigns_no_other_fields() {
         assert_eq!(owned(&stored, "before-first-apply").get("f:spec"), None, "{subresource}");
     }
 }
+
+#[tokio::test]
+async fn scaling_takes_only_a_count_that_has_an_owner_and_is_not_zero() {
+    let world = world().await;
+    for (name, is_applied, count, code) in
+        [("owned", true, 5, Some(409)), ("zero", true, 0, None), ("unowned", false, 5, None)]
+    {
+        let (target, spec) = (at("deployments", name), deployment(name)["spec"].take());
+        let mut first = spec.clone();
+        if !is_applied {
+            first.as_object_mut().unwrap().remove("replicas");
+        }
+        apply(&world, &target, "me", first).await.unwrap();
+        let scale = target.clone().subresource("scale");
+        world.merge(&scale, json!({"spec": {"replicas": count}})).await.unwrap();
+        assert_eq!(world.read(&target).await.unwrap()["spec"]["replicas"], count);
+        if !is_applied {
+            let refused = apply(&world, &scale, "you", json!({"replicas": 9})).await.unwrap_err();
+            assert!(refused.message.contains("before-first-apply"), "{refused}");
+        }
+        assert_eq!(apply(&world, &target, "me", spec).await.err().map(|why| why.code), code, "{name}");
+    }
+}
