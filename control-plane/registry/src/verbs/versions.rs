@@ -68,7 +68,10 @@ impl Versions for OtherVersions<'_> {
                 let Some(schema) = location.declared.get(api_version) else { return Version::Removed };
                 Some(schema).filter(|_| !matches!(self.row.conversion, Conversion::Rename))
             }
-            None => self.built_in(api_version).and_then(|row| row.schema.as_ref()),
+            None => {
+                let Some(row) = self.built_in(api_version) else { return Version::Removed };
+                row.schema.as_ref()
+            }
         };
         schema.map_or(Version::Same, |schema| Version::Other(schema.table(), schema.ty))
     }

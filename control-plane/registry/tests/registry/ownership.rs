@@ -187,3 +187,14 @@ async fn scaling_takes_only_a_count_that_has_an_owner_and_is_not_zero() {
         assert_eq!(apply(&world, &target, "me", spec).await.err().map(|why| why.code), code, "{name}");
     }
 }
+
+#[tokio::test]
+async fn the_managers_of_a_removed_built_in_version_own_nothing() {
+    let world = world().await;
+    let entry = json!({"manager": "old", "operation": "Apply", "apiVersion": "policy/v1beta1",
+        "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {"f:minAvailable": {}}}});
+    let budget = json!({"metadata": {"name": "b", "managedFields": [entry]}, "spec": {"selector": {}}});
+    assert!(owned(&world.create("poddisruptionbudgets", budget).await.unwrap(), "old").is_object());
+    let applied = apply(&world, &at("poddisruptionbudgets", "b"), "me", json!({"minAvailable": 1})).await;
+    assert_eq!(owned(&applied.unwrap(), "old"), Value::Null);
+}
