@@ -126,9 +126,6 @@ pub fn apply(
     let mut managers = Managers::join(groups);
     managers.put(&Manager { time, ..manager.clone() }, Operation::Apply, named);
     managers.write(&mut merged);
-    if manager.name == KUBECTL {
-        update_last_applied(&mut merged, applied);
-    }
     Ok(merged)
 }
 
@@ -199,7 +196,8 @@ fn without_managed_fields(object: &Value) -> Value {
 pub const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 
 /// The field manager that kubectl uses for server-side apply.
-const KUBECTL: &str = "kubectl";
+#[doc(hidden)]
+pub const KUBECTL: &str = "kubectl";
 
 /// The annotation in which kubectl records a client-side apply.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
@@ -207,9 +205,10 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Maximum total size of an object's annotations.
 const ANNOTATION_BYTES_MAX: usize = 256 * 1024;
 
-/// Updates an existing last-applied annotation, so that kubectl can return to client-side apply. Removes the
-/// annotation if it would exceed the size limit.
-fn update_last_applied(object: &mut Value, applied: &Value) {
+/// Updates an existing last-applied annotation after an apply by [`KUBECTL`], so that it can return to
+/// client-side apply. Removes the annotation if it would exceed the size limit.
+#[doc(hidden)]
+pub fn update_last_applied(object: &mut Value, applied: &Value) {
     let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") else { return };
     if annotations.get(LAST_APPLIED).and_then(Value::as_str).is_none_or(str::is_empty) {
         return;

@@ -227,26 +227,18 @@ fn a_field_that_no_schema_declares_is_refused_with_the_path_to_it() {
 }
 
 #[test]
-fn kubectl_server_side_apply_updates_the_last_applied_annotation() {
-    let note = "kubectl.kubernetes.io/last-applied-configuration";
-    let noted = |object: &Value| meta::annotation(object, note).map(str::to_owned);
-    let mut live = config(json!({"replicas": 3}));
-    live["metadata"]["annotations"] = json!({ note: format!("{live}\n") });
-    let spec = json!({"replicas": 3, "template": {"metadata": {"labels": {"a": "<b>"}}}});
-
-    let by_another = applied(Some(&live), config(spec.clone()), "me", true).unwrap();
-    assert_eq!(noted(&by_another), noted(&live));
-
-    let by_kubectl = applied(Some(&live), config(spec.clone()), "kubectl", true).unwrap();
-    let text = noted(&by_kubectl).unwrap();
+fn the_last_applied_annotation_is_updated_only_if_it_exists_and_fits() {
+    let noted = |annotations: Value, applied: &Value| {
+        let mut object = json!({"metadata": {"annotations": annotations}});
+        update_last_applied(&mut object, applied);
+        meta::annotation(&object, LAST_APPLIED).map(str::to_owned)
+    };
+    let labeled = |value: &str| config(json!({"template": {"metadata": {"labels": {"a": value}}}}));
+    let text = noted(json!({LAST_APPLIED: "{}"}), &labeled("<b>")).unwrap();
     assert!(text.contains(r"\u003cb\u003e") && text.ends_with("}\n"), "{text}");
-    assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), config(spec.clone()));
-
-    // Server-side apply does not add a missing last-applied annotation, and removes one that would become too
-    // large.
-    assert_eq!(noted(&applied(None, config(spec), "kubectl", false).unwrap()), None);
-    let large = config(json!({"template": {"metadata": {"labels": {"a": "x".repeat(256 * 1024)}}}}));
-    assert_eq!(noted(&applied(Some(&live), large, "kubectl", true).unwrap()), None);
+    assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), labeled("<b>"));
+    assert_eq!(noted(json!({}), &labeled("b")), None);
+    assert_eq!(noted(json!({LAST_APPLIED: "{}"}), &labeled(&"x".repeat(256 * 1024))), None);
 }
 
 #[test]

@@ -43,7 +43,8 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
         return Err(unsupported_format());
     }
     let (kind, schema, versions) = (facet.kind(&row), facet.schema(&row), OtherVersions::new(core, &row));
-    let patcher = Patcher { core, row: &row, target, options, facet, kind, schema, versions };
+    let mut patcher =
+        Patcher { core, row: &row, target, options, facet, kind, schema, versions, manifest: None };
     // A new object starts with some fields that the apply does not own, such as the status of a Node.
     let mut initial = Vec::new();
     if let PatchBody::Apply { object, .. } = &mut body {
@@ -54,6 +55,7 @@ pub(crate) async fn patch(call: Call<'_>, mut body: PatchBody) -> Result<Written
                 row.unowned_fields().filter(|field| *field != "status" || row.strategy.creates_with_status());
             initial.extend(fields.filter_map(|field| Some((field, object.get(field)?.clone()))));
         }
+        patcher.manifest = (options.field_manager == apply::KUBECTL).then(|| object.clone());
         facet.restrict_applied(&row, object);
         if options.field_manager.is_empty() {
             return Err(Status::failure(
@@ -135,6 +137,8 @@ struct Patcher<'a> {
     kind: GroupVersionKind,
     schema: Option<Schema>,
     versions: OtherVersions<'a>,
+    /// All that kubectl applies, including the parts that this request cannot write.
+    manifest: Option<Value>,
 }
 
 impl Patcher<'_> {
@@ -261,6 +265,10 @@ impl Patcher<'_> {
             time: &now,
             versions: Some(&self.versions),
         };
-        apply::apply(schema.table(), schema.ty, live, object, &manager, force)
+        let mut merged = apply::apply(schema.table(), schema.ty, live, object, &manager, force)?;
+        if let Some(manifest) = &self.manifest {
+            apply::update_last_applied(&mut merged, manifest);
+        }
+        Ok(merged)
     }
 }

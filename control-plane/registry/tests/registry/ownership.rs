@@ -198,3 +198,18 @@ async fn the_managers_of_a_removed_built_in_version_own_nothing() {
     let applied = apply(&world, &at("poddisruptionbudgets", "b"), "me", json!({"minAvailable": 1})).await;
     assert_eq!(owned(&applied.unwrap(), "old"), Value::Null);
 }
+
+#[tokio::test]
+async fn kubectl_records_its_whole_manifest_as_last_applied() {
+    const NOTE: &str = "kubectl.kubernetes.io/last-applied-configuration";
+    let world = world().await;
+    let mut object = deployment("web");
+    object["metadata"]["annotations"] = json!({NOTE: "{}"});
+    world.create("deployments", object).await.unwrap();
+    let (status, spec) = (at("deployments", "web").subresource("status"), json!({"replicas": 2}));
+    for (manager, expected) in [("another", Value::Null), ("kubectl", spec.clone())] {
+        let applied = apply(&world, &status, manager, spec.clone()).await.unwrap();
+        let noted: Value = serde_json::from_str(api::meta::annotation(&applied, NOTE).unwrap()).unwrap();
+        assert_eq!(noted["spec"], expected, "{manager}");
+    }
+}
