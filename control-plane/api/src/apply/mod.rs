@@ -250,6 +250,7 @@ fn as_stored(table: &Table, ty: TypeId, object: &Value) -> Value {
 
 /// Updates `managedFields` in `new` after a create, update or patch: `manager` takes ownership of the fields
 /// that differ from `live`. An existing object without `managedFields` is not tracked until the next apply.
+/// Neither is one whose `managedFields` cannot be read, which loses them.
 pub fn track(
     table: &Table,
     ty: TypeId,
@@ -267,7 +268,7 @@ pub fn track(
         Some(entries) if managed::fault(entries).is_none() => Managers::parse(entries).ok(),
         _ => None,
     };
-    let managers = supplied.map_or_else(|| Managers::read(live.unwrap_or(&empty)), Ok)?;
+    let managers = supplied.or_else(|| Managers::read(live?).ok()).unwrap_or_default();
     if live.is_some() && managers.is_empty() {
         return Ok(());
     }
@@ -301,7 +302,8 @@ pub fn track_text(
     };
     let Some(record) = record else { return Ok(None) };
     let difference = walk::compare(table, ty, live, new);
-    let groups = Managers::from_text(record, manager, &difference)?.by_version(table, ty, manager);
+    let Ok(managers) = Managers::from_text(record, manager, &difference) else { return Ok(None) };
+    let groups = managers.by_version(table, ty, manager);
     Ok(record_update(groups, live, new, difference, manager)?.into_text())
 }
 

@@ -494,3 +494,16 @@ fn an_apply_renews_its_time_only_if_it_changes_the_object() {
         assert_eq!(object["metadata"]["managedFields"][0]["time"], time);
     }
 }
+
+#[test]
+fn an_update_drops_entries_that_cannot_be_read() {
+    let (table, ty) = deployment();
+    let entries = json!([{"manager": "me", "operation": "Update", "apiVersion": "apps/v1",
+        "fieldsType": "FieldsV1", "fieldsV1": {"spec": {}}}]);
+    let (mut live, mut new) = (config(json!({"replicas": 1})), config(json!({"replicas": 2})));
+    let record = entries.to_string();
+    assert_eq!(track_text(table, ty, Some(&live), &new, Some(&record), &by("me")).unwrap(), None);
+    live["metadata"]["managedFields"] = entries;
+    track(table, ty, Some(&live), &mut new, &by("me")).unwrap();
+    assert_eq!(new["metadata"].get("managedFields"), None);
+}

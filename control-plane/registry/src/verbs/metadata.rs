@@ -2,6 +2,7 @@
 
 use api::{
     Status,
+    apply::managed,
     meta::{finalizers, generation, name, namespace, resource_version, uid},
     objects::Target,
     pointer::Pointer as _,
@@ -164,7 +165,8 @@ pub(super) fn restore_invalid_managers(before: &Value, after: &mut Value) -> Opt
     if before["metadata"].get("managedFields") == Some(entries) {
         return None;
     }
-    let why = api::apply::managed::fault(entries)?;
+    let why = managed::fault(entries)
+        .or_else(|| managed::Managers::parse(entries).is_err().then_some("fieldsV1 cannot be read"))?;
     copy(before, after, &["metadata", "managedFields"]);
     Some(format!(
         ".metadata.managedFields was in an invalid state after admission; this could be caused by an outdated \

@@ -728,3 +728,16 @@ async fn all_validating_webhooks_are_called_at_once() {
     world.create("configmaps", config_map("c", json!({}))).await.unwrap();
     assert_eq!(started.elapsed().as_secs(), 5);
 }
+
+#[tokio::test]
+async fn a_field_set_that_a_webhook_makes_unreadable_is_restored() {
+    let (world, _) = with(|_, _| {
+        patch(
+            &json!([{"op": "replace", "path": "/metadata/managedFields/0/fieldsV1", "value": {"spec": {}}}]),
+        )
+    })
+    .await;
+    configure(&world, "mutating", "a", json!([webhook("m", &["configmaps"], json!({}))])).await;
+    let created = world.create("configmaps", config_map("c", json!({}))).await.unwrap();
+    assert!(created["metadata"]["managedFields"][0]["fieldsV1"]["f:data"].is_object(), "{created}");
+}
