@@ -166,8 +166,8 @@ pub const QUOTA_ATTEMPTS_MAX: usize = 16;
 /// Maximum namespaces whose last written quotas are cached, at about 10 KiB each. Deleted namespaces count
 /// too. An entry is useful only until the watch cache has its write, and losing it earlier costs one retry.
 pub const QUOTA_LEDGERS_MAX: usize = 128;
-/// Maximum conversion webhook calls to track the field ownership of one write. An apply needs up to six for each
-/// API version, and again whenever it loses a race.
+/// Maximum conversions to one API version to track the field ownership of one write. An apply needs up to six,
+/// and again whenever it loses a race. Beyond this it gets 429, which clients retry.
 pub const OWNERSHIP_CONVERSIONS_MAX: usize = 64;
 /// Maximum attempts to generate a unique name from `generateName`, as upstream.
 pub const GENERATE_NAME_ATTEMPTS: usize = 8;

@@ -47,8 +47,9 @@ impl<'a> OtherVersions<'a> {
     /// Performs the pending conversion, if there is one. Returns whether the caller should try again.
     pub(super) async fn call_webhook(&self) -> Result<bool, Status> {
         let Some(input) = self.pending.lock().take() else { return Ok(false) };
-        if self.converted.lock().len() >= limits::OWNERSHIP_CONVERSIONS_MAX {
-            return Ok(false);
+        let earlier = self.converted.lock().iter().filter(|((_, version), _)| *version == input.1).count();
+        if earlier >= limits::OWNERSHIP_CONVERSIONS_MAX {
+            return Err(Status::too_many_requests("the object keeps changing while it is converted", 1));
         }
         let output = Box::pin(self.core.as_version(self.row, input.0.clone(), &input.1)).await?;
         self.converted.lock().push((input, output));

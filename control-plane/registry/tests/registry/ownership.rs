@@ -12,7 +12,7 @@ use registry::{
 use serde_json::{Value, json};
 
 use crate::{
-    custom::{boats, definition, definitions},
+    custom::{boat, boats, definition, definitions},
     support::{World, at, deployment, until, world},
 };
 
@@ -212,4 +212,28 @@ async fn kubectl_records_its_whole_manifest_as_last_applied() {
         let noted: Value = serde_json::from_str(api::meta::annotation(&applied, NOTE).unwrap()).unwrap();
         assert_eq!(noted["spec"], expected, "{manager}");
     }
+}
+
+#[tokio::test]
+async fn an_apply_is_converted_for_the_managers_of_any_number_of_versions() {
+    let world = world().await;
+    world.registry.set_webhooks(Arc::new(Renaming));
+    let mut defined = definition();
+    defined["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
+        "clientConfig": {"url": "https://x.io/convert"}, "conversionReviewVersions": ["v1"]}});
+    let mut entries = Vec::new();
+    for name in (2..36).map(|n| format!("v{n}")) {
+        entries
+            .push(json!({"manager": name, "operation": "Apply", "apiVersion": format!("example.com/{name}"),
+            "fieldsType": "FieldsV1", "fieldsV1": {"f:spec": {"f:absent": {}}}}));
+        let mut version = defined["spec"]["versions"][1].clone();
+        version["name"] = name.into();
+        defined["spec"]["versions"].as_array_mut().unwrap().push(version);
+    }
+    world.define_as(defined).await;
+    let mut object = boat("b", json!({"sail": "gaff"}));
+    object["metadata"]["managedFields"] = entries.into();
+    world.create_at(&boats("v1", ""), object).await.unwrap();
+    let applied = apply(&world, &boats("v1", "b"), "me", json!({"replicas": 1})).await.unwrap();
+    assert!(owned(&applied, "v35").is_object());
 }
