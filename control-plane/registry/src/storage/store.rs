@@ -215,6 +215,13 @@ impl Storage {
         Ok(!self.query(self.kv.range(read)).await?.kvs.is_empty())
     }
 
+    /// Counts the keys with this prefix at a revision.
+    pub(crate) async fn count_keys(&self, prefix: &str, revision: i64) -> Result<usize, Status> {
+        let keys = KeyRange::prefix(Bytes::copy_from_slice(prefix.as_bytes()));
+        let read = Range { revision: Revision(revision), count_only: true, ..Range::new(keys) };
+        usize::try_from(self.query(self.kv.range(read)).await?.count).map_err(Status::internal)
+    }
+
     /// Edits the objects under a prefix in place. There must be no concurrent writer. Undecodable objects are
     /// skipped, as in the caches.
     pub(crate) async fn edit(

@@ -71,6 +71,12 @@ impl Core {
                 }
             }
         }
+        // The cache omits a Service that cannot be decoded, which may still use any allocation.
+        let stored = self.storage.count_keys(&location.prefix, services.revision()).await?;
+        if stored != services.len() {
+            tracing::warn!("no cluster IP or node port is released while a stored Service cannot be read");
+            return Ok((events, due));
+        }
         for holder in allocations.addresses.iter().chain(allocations.ports.iter()) {
             let name = holder.name.as_str();
             let Ok(claim) = name.parse().map(Claim::Address).or_else(|_| name.parse().map(Claim::Port))

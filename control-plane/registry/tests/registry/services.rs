@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use registry::Options;
 use serde_json::{Value, json};
-use store_client::{Kv as _, Op, Txn};
+use store_client::{KeyRange, Kv as _, Op, Range, Txn};
 
 use crate::support::{World, at, names, service, with_options, world};
 
@@ -615,4 +615,19 @@ async fn the_generated_name_of_an_ip_address_has_no_suffix() {
     let address = json!({"metadata": {"generateName": "10.0.0.5"}, "spec": spec});
     let created = world().await.create("ipaddresses", address).await.unwrap();
     assert_eq!(created["metadata"]["name"], "10.0.0.5");
+}
+
+#[tokio::test]
+async fn repair_keeps_the_address_of_a_service_that_cannot_be_decoded() {
+    let world = world().await;
+    let created = create_service(&world, "damaged", json!({"ports": ports()})).await.unwrap();
+    let all = world.kv.range(Range::new(KeyRange::prefix("/registry/"))).await.unwrap().kvs;
+    let key = all.into_iter().map(|kv| kv.key).find(|key| key.ends_with(b"/damaged")).unwrap();
+    world
+        .kv
+        .txn(Txn { compare: Vec::new(), success: vec![Op::put(key, "{")], failure: Vec::new() })
+        .await
+        .unwrap();
+    world.registry.repair_claims().await.unwrap();
+    world.get("ipaddresses", created["spec"]["clusterIP"].as_str().unwrap()).await.unwrap();
 }
