@@ -61,7 +61,7 @@ impl Core {
         if object.get("apiVersion").and_then(Value::as_str) == Some(wanted) {
             return Ok(object);
         }
-        let converted = match &row.conversion {
+        let mut converted = match &row.conversion {
             Conversion::Builtin => object,
             Conversion::Function(converter) => converter.convert(&object, wanted)?,
             Conversion::Rename => {
@@ -75,7 +75,8 @@ impl Core {
                 converted.into_iter().next().ok_or_else(lost)?
             }
         };
-        Ok(pruned(row, converted))
+        prune(row, &mut converted);
+        Ok(converted)
     }
 
     /// Converts cached objects to the requested API version, preserving their order.
@@ -104,7 +105,7 @@ impl Core {
                 }
                 Conversion::Builtin => conversion::to_served(row, &mut tree),
             }
-            objects[at] = encoded(&objects[at], &pruned(row, tree))?;
+            objects[at] = self.encode_converted(row, &objects[at], tree).await?;
         }
         Ok(objects)
     }
@@ -175,7 +176,24 @@ impl Core {
         let trees: Result<Vec<Value>, Status> = objects.iter().map(|object| object.tree()).collect();
         let converted =
             conversion_review::by_webhook(self.webhooks()?, webhook, trees?, &row.api_version()).await?;
-        objects.iter().zip(converted).map(|(object, tree)| encoded(object, &pruned(row, tree))).collect()
+        let mut served = Vec::with_capacity(objects.len());
+        for (object, tree) in objects.iter().zip(converted) {
+            served.push(self.encode_converted(row, object, tree).await?);
+        }
+        Ok(served)
+    }
+
+    /// Returns a copy of `object` with its JSON replaced by `tree`, its conversion.
+    async fn encode_converted(
+        &self,
+        row: &Resource,
+        object: &Encoded,
+        mut tree: Value,
+    ) -> Result<Arc<Encoded>, Status> {
+        if prune(row, &mut tree) {
+            Box::pin(self.check_pruning(row, object.revision)).await?;
+        }
+        Ok(Arc::new(object.with_json(codec::unstored(&tree)?.into())))
     }
 
     /// Like [`Self::served`], but also extracts the selectable fields from the converted objects.
@@ -203,21 +221,14 @@ impl Core {
     }
 }
 
-/// Removes the fields that a conversion carried into a version that does not declare them.
-fn pruned(row: &Resource, mut object: Value) -> Value {
-    if let Some(location) = &row.location {
-        location.prune(&mut object);
-    }
-    object
+/// Removes the fields that a conversion carried into a version that does not declare them. Returns whether there
+/// were any.
+fn prune(row: &Resource, object: &mut Value) -> bool {
+    row.location.as_ref().is_some_and(|location| location.prune(object))
 }
 
 fn lost() -> Status {
     Status::internal("conversion returned no object")
-}
-
-/// Returns a copy of `object` with its JSON replaced by `tree`.
-fn encoded(object: &Encoded, tree: &Value) -> Result<Arc<Encoded>, Status> {
-    Ok(Arc::new(object.with_json(codec::unstored(tree)?.into())))
 }
 
 /// Splits objects into as few batches as the request size limit allows.

@@ -45,7 +45,25 @@ impl Core {
         if declared_at(&newest) == declared_at(row) {
             return Ok(());
         }
-        Err(Status::too_many_requests(format!("the definition of {name} changed during the request"), 1))
+        Err(changed(&name))
+    }
+
+    /// Fails with a retryable status if a read has pruned an object, stored at `revision`, with a schema that had
+    /// been replaced by then. A client that writes the response back would erase the new fields (invariant C3).
+    pub(super) async fn check_pruning(&self, row: &Resource, revision: i64) -> Result<(), Status> {
+        let Some(used) = row.location.as_ref().filter(|used| used.declared_at < revision) else {
+            return Ok(());
+        };
+        self.storage.wait_for(revision).await?;
+        let name = row.group_resource().to_string();
+        self.definition_compiled(&name, row).await?;
+        let newest = self.catalog.load().get(&row.gvr()).cloned();
+        let is_replaced =
+            (newest.as_ref().and_then(|newest| newest.location.as_ref())).is_some_and(|newest| {
+                newest.definition != used.definition
+                    && (used.declared_at..revision).contains(&newest.declared_at)
+            });
+        if is_replaced { Err(changed(&name)) } else { Ok(()) }
     }
 
     /// Waits until the catalog reflects the cached revision of the named CRD.
@@ -66,6 +84,10 @@ impl Core {
         let is_compiled = tokio::time::timeout(limits::DEFINITIONS_WAIT_MAX, compiled).await.is_ok();
         if is_compiled { Ok(()) } else { Err(storage::behind()) }
     }
+}
+
+fn changed(name: &str) -> Status {
+    Status::too_many_requests(format!("the definition of {name} changed during the request"), 1)
 }
 
 fn is_compiled_from(row: &Resource, definition: &Value) -> bool {

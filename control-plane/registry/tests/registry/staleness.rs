@@ -454,3 +454,23 @@ async fn writes_that_no_quota_limits_are_committed_concurrently() {
         .unwrap();
     assert!(started.elapsed() < 5 * latency);
 }
+
+#[tokio::test(start_paused = true)]
+async fn c3_a_lagging_server_does_not_prune_a_new_field_in_a_conversion() {
+    let world = world().await;
+    world.define().await;
+    let (server, hold) = second(&world).await;
+    server.definitions_current().await.unwrap();
+    let mut watch = server.watch(&boats("v1beta1", "").scope, &WatchOptions::default()).await.unwrap();
+    hold.send_replace(Faults { changes: true, ..Faults::default() });
+    let add = |at: u8| {
+        let path = format!("/spec/versions/{at}/schema/openAPIV3Schema/properties/spec/properties/flag");
+        json!({"op": "add", "path": path, "value": {"type": "string"}})
+    };
+    world.patch(&definitions("boats.example.com"), PatchBody::Json(json!([add(0), add(1)]))).await.unwrap();
+    world.registry.definitions_current().await.unwrap();
+    world.create_at(&boats("v1", ""), boat("a", json!({"sail": "gaff", "flag": "red"}))).await.unwrap();
+    hold.send_replace(Faults::default());
+    let event = watch.next().await.unwrap();
+    assert_eq!(event.map(|event| event.kind).map_err(|refused| refused.code), Err(429));
+}
