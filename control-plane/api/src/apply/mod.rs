@@ -173,8 +173,9 @@ fn without_nulls(value: &Value) -> Value {
 /// Merges `applied` into `live` with server-side apply semantics, without tracking ownership. Fails if
 /// `applied` has an atomic list, map or struct, because no conflict would protect the contents it replaces.
 pub fn merge(table: &Table, ty: TypeId, live: &Value, applied: &Value) -> Result<Value, Status> {
-    validate::validate(table, ty, applied).map_err(Status::bad_request)?;
-    validate::reject_atomic(table, ty, applied, &mut String::new()).map_err(Status::bad_request)?;
+    validate::validate(table, ty, applied)
+        .and_then(|()| validate::reject_atomic(table, ty, applied, &mut String::new()))
+        .map_err(|why| Status::bad_request(why.to_string()))?;
     Ok(walk::merge(table, ty, live.clone(), applied))
 }
 

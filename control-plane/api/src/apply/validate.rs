@@ -11,12 +11,27 @@ use super::{
 };
 use crate::schema::{Field, ListKind, Shape, Table, TypeId};
 
-/// Returns the first error, prefixed with its field path.
-pub(crate) fn validate(table: &Table, ty: TypeId, value: &Value) -> Result<(), String> {
+/// Why a configuration cannot be applied. `path` is the location of the field or list.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("{path}: field not declared in schema")]
+    Undeclared { path: String },
+    #[error("{path}: element {at}: may not be null")]
+    NullItem { path: String, at: usize },
+    #[error("{path}: element {at}: omits all key fields {keys:?}")]
+    NoKeys { path: String, at: usize, keys: Vec<String> },
+    #[error("{path}: duplicate entries for key {key}")]
+    Duplicate { path: String, key: String },
+    #[error("may not mutate atomic arrays, maps or structs: {path}")]
+    Atomic { path: String },
+}
+
+/// Returns the first error.
+pub(super) fn validate(table: &Table, ty: TypeId, value: &Value) -> Result<(), Error> {
     value_at(table, ty, value, &mut String::new())
 }
 
-fn value_at(table: &Table, ty: TypeId, value: &Value, path: &mut String) -> Result<(), String> {
+fn value_at(table: &Table, ty: TypeId, value: &Value, path: &mut String) -> Result<(), Error> {
     match (&table.get(ty).shape, value) {
         (Shape::Object { fields, preserve_unknown, .. }, Value::Object(map)) => {
             // An object without declared fields accepts any field.
@@ -25,7 +40,7 @@ fn value_at(table: &Table, ty: TypeId, value: &Value, path: &mut String) -> Resu
                 let below = table.field(ty, name).map(|field| field.ty);
                 below_at(path, &Element::Field(name.clone()), |path| match below {
                     Some(ty) => value_at(table, ty, value, path),
-                    None if is_closed => Err(format!("{path}: field not declared in schema")),
+                    None if is_closed => Err(Error::Undeclared { path: path.clone() }),
                     None => Ok(()),
                 })?;
             }
@@ -40,16 +55,16 @@ fn value_at(table: &Table, ty: TypeId, value: &Value, path: &mut String) -> Resu
             for (at, value) in list.iter().enumerate() {
                 let element = match kind {
                     ListKind::Atomic => Some(Element::Index(at)),
-                    _ if value.is_null() => return Err(format!("{path}: element {at}: may not be null")),
+                    _ if value.is_null() => return Err(Error::NullItem { path: path.clone(), at }),
                     ListKind::Map { keys } if lacks_keys(table, *item, keys, value) => {
-                        return Err(format!("{path}: element {at}: omits all key fields {keys:?}"));
+                        return Err(Error::NoKeys { path: path.clone(), at, keys: keys.to_vec() });
                     }
                     ListKind::Set => identity(table, *item, None, value),
                     ListKind::Map { keys } => identity(table, *item, Some(keys), value),
                 };
                 let Some(element) = element else { continue };
                 if !seen.insert(element.clone()) {
-                    return Err(format!("{path}: duplicate entries for key {}", element.describe()));
+                    return Err(Error::Duplicate { path: path.clone(), key: element.describe() });
                 }
                 below_at(path, &element, |path| value_at(table, *item, value, path))?;
             }
@@ -75,11 +90,11 @@ pub(super) fn reject_atomic(
     ty: TypeId,
     value: &Value,
     path: &mut String,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     match (&table.get(ty).shape, value) {
         (Shape::Object { atomic: true, .. } | Shape::Map { atomic: true, .. }, Value::Object(_))
         | (Shape::List { kind: ListKind::Atomic, .. }, Value::Array(_)) => {
-            Err(format!("may not mutate atomic arrays, maps or structs: {path}"))
+            Err(Error::Atomic { path: path.clone() })
         }
         (Shape::Object { .. }, Value::Object(map)) => map.iter().try_for_each(|(name, value)| {
             let (Some(ty), true) = field_type(table, Some(ty), name) else { return Ok(()) };
@@ -97,8 +112,8 @@ pub(super) fn reject_atomic(
 fn below_at(
     path: &mut String,
     element: &Element,
-    check: impl FnOnce(&mut String) -> Result<(), String>,
-) -> Result<(), String> {
+    check: impl FnOnce(&mut String) -> Result<(), Error>,
+) -> Result<(), Error> {
     let length = path.len();
     path.push_str(&element.describe());
     check(path)?;
