@@ -1,4 +1,4 @@
-//! Storage for in-memory members.
+//! Storage and size limits for members that keep their data in memory.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
@@ -12,8 +12,10 @@ use raft::disk::{Disk, File};
 use store_client::past::Rule;
 
 use crate::Error;
-use crate::engine::memory::MemoryEngine;
-use crate::limits::{IN_MEMORY_QUOTA_BYTES_MIN, IN_MEMORY_QUOTA_DIVISOR, IN_MEMORY_SIZES};
+use crate::engine::{StorageEngine, memory::MemoryEngine};
+use crate::limits::{
+    CHECKPOINTED_QUOTA_BYTES_DEFAULT_MAX, IN_MEMORY_QUOTA_BYTES_MIN, IN_MEMORY_QUOTA_DIVISOR, IN_MEMORY_SIZES,
+};
 use crate::member::Dependencies;
 use crate::options::Options;
 
@@ -49,9 +51,16 @@ pub fn prepare(options: &mut Options, dependencies: &mut Dependencies) -> Result
     dependencies.raft.work = raft::Work::Inline;
     options.hash_check_interval_s = 0;
     dependencies.sizes.get_or_insert(IN_MEMORY_SIZES);
+    options.engine = Some(StorageEngine::Memory);
+    Ok(scratch)
+}
+
+/// Completes the options that bound the memory engine's size, with or without a data directory.
+pub fn set_limits(options: &mut Options) {
     if options.in_memory_quota_bytes == 0 {
+        let max = if options.in_memory { u64::MAX } else { CHECKPOINTED_QUOTA_BYTES_DEFAULT_MAX };
         let share = crate::process::memory::bytes_max() as u64 / IN_MEMORY_QUOTA_DIVISOR;
-        options.in_memory_quota_bytes = share.max(IN_MEMORY_QUOTA_BYTES_MIN);
+        options.in_memory_quota_bytes = share.clamp(IN_MEMORY_QUOTA_BYTES_MIN, max);
     }
     if options.history_window_s > 0 && options.history_retention.rules.is_empty() {
         // This rule retains no more than the window does, but the history budget applies only with a rule.
@@ -60,7 +69,6 @@ pub fn prepare(options: &mut Options, dependencies: &mut Dependencies) -> Result
             .rules
             .push(Rule { prefix: String::new(), seconds: options.history_window_s });
     }
-    Ok(scratch)
 }
 
 /// A private temporary directory, removed on drop. It is needed because Raft transfers snapshots as files,
@@ -178,7 +186,19 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::Server;
+    use crate::{Listeners, Server};
+
+    /// Starts a member with the smallest quota, with or without a data directory.
+    async fn start(directory: Option<&Path>, configure: impl FnOnce(&mut Options)) -> Server {
+        let options = directory.map_or_else(Options::in_memory, Options::single).configure(|it| {
+            (it.engine, it.in_memory_quota_bytes) = (Some(StorageEngine::Memory), IN_MEMORY_QUOTA_BYTES_MIN);
+            it.free_bytes_min = 0;
+        });
+        // A writer thread would let paused time run ahead of it.
+        let raft = raft::Environment { work: raft::Work::Inline, ..raft::Environment::default() };
+        let dependencies = Dependencies { raft, ..Dependencies::default() };
+        Server::start_with(options.configure(configure), Listeners::default(), dependencies).await.unwrap()
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_member_in_memory_fills_many_segments_and_has_no_directory() {
@@ -210,11 +230,47 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn every_retention_setting_bounds_memory_or_refuses_puts() {
+        // (history window, revisions, prefix of a rule, whether the client compacts, whether puts are refused)
+        for setting @ (window_s, revisions, prefix, compacts, refuses) in [
+            (14_400, 0, None, false, false),
+            (14_400, 0, None, true, false),
+            (14_400, 0, Some("key"), false, false),
+            (14_400, 0, Some("other"), false, false),
+            (0, 10, None, false, false),
+            (0, 0, Some("key"), true, false),
+            (0, 1000, None, false, true),
+            (0, 0, None, false, true),
+        ] {
+            for directory in [None, Some(tempfile::tempdir().unwrap())] {
+                let server = start(directory.as_ref().map(|it| it.path()), |it| {
+                    (it.history_window_s, it.history_revisions) = (window_s, revisions);
+                    let rule = prefix.map(|prefix| Rule { prefix: prefix.to_owned(), seconds: 86_400 });
+                    it.history_retention.rules.extend(rule);
+                });
+                let server = server.await;
+                let (member, mut refused) = (server.handle(), false);
+                for _ in 0..72 {
+                    match member.put("key", vec![7; 1 << 20]).await {
+                        Ok(revision) if compacts => drop(member.compact(revision).await),
+                        Ok(_) => {}
+                        Err(store_client::Error::NoSpace(_)) => refused = true,
+                        Err(error) => panic!("{error}"),
+                    }
+                    sleep(Duration::from_millis(500)).await;
+                    let bytes = member.machine().engine().size_bytes();
+                    assert!(bytes < IN_MEMORY_QUOTA_BYTES_MIN + (2 << 20), "{setting:?} in {directory:?}");
+                }
+                assert_eq!(refused, refuses, "{setting:?} in {directory:?}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_full_member_refuses_puts_until_keys_are_deleted() {
-        for history_window_s in [0, 14_400] {
-            let in_memory_quota_bytes = IN_MEMORY_QUOTA_BYTES_MIN;
-            let options = Options { in_memory_quota_bytes, history_window_s, ..Options::in_memory() };
-            let server = Server::start(options).await.unwrap();
+        let scratch = tempfile::tempdir().unwrap();
+        for (directory, history_window_s) in [(None, 0), (None, 14_400), (Some(scratch.path()), 14_400)] {
+            let server = start(directory, |it| it.history_window_s = history_window_s).await;
             let member = server.handle();
             for key in 0..64 {
                 member.put(key.to_string(), vec![7; 1 << 20]).await.unwrap();

@@ -33,8 +33,9 @@
 //! }
 //! ```
 //!
-//! On-disk storage requires the `rocksdb` feature, which is enabled by default. Disabling it avoids compiling
-//! C++.
+//! A member with a data directory uses one of two equally durable [engines](StorageEngine). The default is
+//! RocksDB, which needs a C++ compiler and libclang. With `default-features = false`, a member keeps up to 1 GiB
+//! of data in memory, and its directory holds the Raft log and a checkpoint.
 //!
 //! ```text
 //!   clients ──► server (listeners) ──► service (etcd v3 gRPC) ──┐
@@ -44,7 +45,7 @@
 //!                                                               │ reads             ▼
 //!                                                               └─────────────► machine ──► watch, lease
 //!                                                                                   │
-//!                                                                             mvcc, engine (RocksDB)
+//!                                                                             mvcc, engine (RocksDB or memory)
 //! ```
 //!
 //! To read the code, start with `member`, which assembles a running member. `machine` applies committed
@@ -73,8 +74,8 @@
 //!
 //! # Limits and non-goals
 //!
-//! Memory use does not grow with the data, except up to the [quota](Options::in_memory_quota_bytes) of an
-//! in-memory member. There is no defragmentation, because compaction reclaims space automatically. The
+//! Memory use does not grow with the data, except up to the [quota](Options::in_memory_quota_bytes) of the
+//! memory engine. There is no defragmentation, because compaction reclaims space automatically. The
 //! embedding process is trusted: users and roles apply only to API clients.
 
 #![doc(html_root_url = "https://docs.rs/kontiki-store/latest")]
@@ -126,6 +127,7 @@ mod x509;
 pub use auth::jwt::Settings as JwtSettings;
 pub use backup::{Error as BackupError, directory::Retention as BackupRetention};
 pub use data_dir::UnsupportedFormat;
+pub use engine::StorageEngine;
 pub use error::Error;
 pub use member::{ChangeStream, Handle, Lock, LockError, MemberStatus, Members, MembershipError, Session};
 pub use options::{AllowedClients, ClusterState, Options, Tls, TlsFiles, TlsVersion, TlsVersions, TokenKind};

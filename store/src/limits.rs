@@ -573,13 +573,31 @@ pub(crate) const IN_MEMORY_SIZES: crate::Sizes = crate::Sizes {
 /// Maximum bytes of log that an in-memory member retains for lagging members. It equals the smallest quota.
 pub(crate) const IN_MEMORY_LOG_BYTES_MAX: u64 = IN_MEMORY_QUOTA_BYTES_MIN;
 
-/// The default quota of an in-memory member is the process's memory limit divided by this value, so that
+/// The default quota of the memory engine is the process's memory limit divided by this value, so that
 /// three members fit into one process.
 pub(crate) const IN_MEMORY_QUOTA_DIVISOR: u64 = 4;
 
-/// The smallest quota of an in-memory member. It leaves room for keys next to the history that is always
+/// The smallest quota of the memory engine. It leaves room for keys next to the history that is always
 /// retained.
 pub(crate) const IN_MEMORY_QUOTA_BYTES_MIN: u64 = 4 * RETENTION_BYTES_MIN;
+
+/// The highest default quota of the memory engine in a data directory. Each checkpoint rewrites all data, and
+/// each start reads it, which takes about ten seconds at this size and 100 MB/s.
+pub(crate) const CHECKPOINTED_QUOTA_BYTES_DEFAULT_MAX: u64 = 1 << 30;
+
+/// The memory engine writes a checkpoint after commands that total its quota divided by this value. This bounds
+/// the write amplification of large commands, and the memory that a log replay needs beyond the quota.
+pub(crate) const CHECKPOINT_QUOTA_DIVISOR: u64 = 8;
+
+/// Garbage collection triggers a checkpoint once the last one is this many times larger than the data.
+pub(crate) const CHECKPOINT_SHRINK_FACTOR: u64 = 2;
+
+/// Size of the reads and writes of a checkpoint file.
+pub(crate) const CHECKPOINT_BUFFER_BYTES: usize = 256 << 10;
+
+/// A checkpoint is synced each time it has grown by this much, because the Raft log's syncs may have to wait for
+/// all unsynced data of the file system.
+pub(crate) const CHECKPOINT_SYNC_BYTES: u64 = 8 << 20;
 
 /// Memory counts as low once less than the quota divided by this value is free.
 pub(crate) const IN_MEMORY_NEAR_DIVISOR: u64 = 4;

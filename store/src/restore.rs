@@ -86,9 +86,10 @@ impl Restore {
             bump: self.bump_revision,
             mark_compacted: false,
         };
+        let engine = options.engine;
         let restoring = spawn_blocking(move || {
             let _image = image;
-            restore::run(&plan)
+            restore::run_with(&plan, engine)
         });
         Ok(Revision(restoring.await??.revision))
     }

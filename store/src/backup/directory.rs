@@ -8,7 +8,8 @@
 //!
 //! RocksDB files are immutable, so most files of a backup already exist from the previous one. A file with
 //! unchanged name, size, mtime and inode is not read again. Old backups are removed as a whole, and a file is
-//! removed with the last backup that references it.
+//! removed with the last backup that references it. The memory engine has a single file, so
+//! its backups are not incremental.
 //!
 //! Every member, leader or follower, backs up to its own disk. A backup therefore needs neither the network
 //! nor a quorum, and survives the loss of all other members.
@@ -392,10 +393,10 @@ impl Directory {
         let manifest = self.manifest(name)?;
         remove(scratch)?;
         private_files::create_work_dir(scratch).map_err(Error::file("create", scratch))?;
-        let database = scratch.join("db-0");
+        let database = scratch.join("checkpoint");
         private_files::create_dir(&database).map_err(Error::file("create", &database))?;
         let saved = self.assemble(&manifest, &database).and_then(|()| {
-            let engine = engine::open(scratch, false)?;
+            let engine = engine::open_checkpoint(&database)?;
             let Manifest { cluster_id, member_id, made_unix_ms, .. } = manifest;
             file::save(engine.reader().as_ref(), Origin { cluster_id, member_id, made_unix_ms }, image)
         });
@@ -458,7 +459,7 @@ mod tests {
     fn a_future_dated_backup_does_not_stay_the_newest() {
         const HOUR_MS: u64 = 3_600_000;
         let scratch = tempfile::tempdir().unwrap();
-        let engine = engine::open(&scratch.path().join("state"), false).unwrap();
+        let engine = engine::open(&scratch.path().join("state"), None).unwrap();
         let machine = Machine::open(engine).unwrap();
         let directory = Directory::open(&scratch.path().join("backups")).unwrap();
         let now = 1_000_000 * HOUR_MS;

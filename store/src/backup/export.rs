@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::Error;
 use super::image::{Encoder, Header, SizeCounter};
-use crate::engine::{Cursor, Reader};
+use crate::engine::{Cursor, KEYS_END, Reader};
 use crate::mvcc::hash::Content;
 use crate::mvcc::layout;
 use crate::mvcc::meta::{self, Revisions};
@@ -26,14 +26,11 @@ pub struct Origin {
 /// abort the export by returning `Break`.
 pub type Sink<'s> = dyn FnMut(Bytes, u64) -> ControlFlow<()> + 's;
 
-/// An upper bound for the keys of all tables.
-pub(super) const END: [u8; 1] = [0xff];
-
 /// Streams a point-in-time snapshot image of `reader` to `sink`. Returns `None` if the sink aborts. Reads the
 /// state twice, because the header contains the image's length and hash. Blocks the calling thread.
 pub fn export(reader: &dyn Reader, origin: Origin, sink: &mut Sink<'_>) -> Result<Option<Header>, Error> {
     meta::check_format(reader)?;
-    let mut cursor = reader.scan_cursor(b"", &END);
+    let mut cursor = reader.scan_cursor(b"", &KEYS_END);
     let header = compute_header(cursor.as_mut(), origin)?;
     let mut left = header.bytes;
     let mut emit = |bytes: Bytes| {

@@ -31,7 +31,7 @@ use super::file::{self, parent, sync_directory};
 use super::{Error, Header};
 use crate::auth;
 use crate::data_dir::{self, identity, identity::RestoredCluster};
-use crate::engine::{self, Batch, Engine, Reader};
+use crate::engine::{self, Batch, Engine, Reader, StorageEngine};
 use crate::limits::RESTORE_BATCH_BYTES;
 use crate::mvcc::hash::{self, Content};
 use crate::mvcc::layout::{self, LeaseRecord, Version};
@@ -94,8 +94,13 @@ pub struct Restored {
     pub hash: u32,
 }
 
-/// Runs a restore. Blocks. A failure or crash leaves nothing at the target path.
+/// Runs a restore with the default engine. Blocks. A failure or crash leaves nothing at the target path.
 pub fn run(plan: &Plan) -> Result<Restored, Error> {
+    run_with(plan, None)
+}
+
+/// Like [`run`], but can select the [engine](crate::Options::engine) of the new data directory.
+pub fn run_with(plan: &Plan, engine: Option<StorageEngine>) -> Result<Restored, Error> {
     check(plan)?;
     // Resolve symlinks, because a directory cannot be renamed over one.
     let data_dir = fs::canonicalize(&plan.data_dir).unwrap_or_else(|_| plan.data_dir.clone());
@@ -108,7 +113,7 @@ pub fn run(plan: &Plan) -> Result<Restored, Error> {
     let at = revision(plan.moment, &summary)?;
     let draft = draft_of(&data_dir)?;
     let lock = lock(&draft)?;
-    let restored = write(plan, &summary, at, &draft)?;
+    let restored = write(plan, &summary, at, &draft, engine)?;
     sync_directory(&draft)?;
     drop(lock);
     file::rename(&draft, &data_dir)?;
@@ -217,7 +222,13 @@ fn lock(draft: &Path) -> Result<fs::File, Error> {
     Ok(lock)
 }
 
-fn write(plan: &Plan, summary: &ImageSummary, at: i64, draft: &Path) -> Result<Restored, Error> {
+fn write(
+    plan: &Plan,
+    summary: &ImageSummary,
+    at: i64,
+    draft: &Path,
+    engine: Option<StorageEngine>,
+) -> Result<Restored, Error> {
     let image = summary.header;
     let cluster = RestoredCluster::new(&plan.cluster_token, &plan.members, &origin_of(plan, &image, at));
     let identity = cluster.identity(&plan.name).ok_or_else(|| Error::Refused("not a member".to_owned()))?;
@@ -226,7 +237,7 @@ fn write(plan: &Plan, summary: &ImageSummary, at: i64, draft: &Path) -> Result<R
     let revision = revision.ok_or_else(|| Error::Refused(format!("a bump of {} is too large", plan.bump)))?;
     let revisions = Revisions { current: revision, compacted: if ends { revision } else { image.compacted } };
     let state = draft.join(data_dir::STATE);
-    let engine = engine::open(&state, false)?;
+    let engine = engine::open(&state, engine)?;
     let mut writer = Writer {
         engine: &*engine,
         batch: Batch::default(),

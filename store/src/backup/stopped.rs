@@ -40,8 +40,9 @@ async fn replay_and_export(
 ) -> Result<Header, Error> {
     let Identity { id, cluster_id } = identity;
     private_files::create_work_dir(scratch).map_err(Error::file("create", scratch))?;
-    engine::open(&data_dir.join(data_dir::STATE), false)?.checkpoint(&scratch.join("db-0"), b"")?;
-    let engine = engine::open(scratch, false)?;
+    let checkpoint = scratch.join("checkpoint");
+    engine::open(&data_dir.join(data_dir::STATE), None)?.checkpoint(&checkpoint, b"")?;
+    let engine = engine::open_checkpoint(&checkpoint)?;
     let copy = Arc::new(Machine::open(engine.clone())?);
     let options =
         raft::Options { id, cluster_id, data_dir: data_dir.join(data_dir::RAFT), ..Default::default() };

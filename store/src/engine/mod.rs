@@ -3,7 +3,7 @@
 //! | implementation | for |
 //! |---|---|
 //! | `rocks` | members: memory is bounded whatever the size of the data |
-//! | [`memory`] | in-memory members, tests and simulation: deterministic, and can simulate the loss of unflushed writes |
+//! | [`memory`] | members without RocksDB, in-memory members, tests and simulation: all data is in memory |
 //! | [`sometimes_blocks`] | tests and simulation: wraps another engine and injects would-block errors |
 //!
 //! An engine has no write-ahead log, because the Raft log serves as one. After a crash it contains a prefix
@@ -20,16 +20,30 @@
 pub mod memory;
 #[cfg(feature = "rocksdb")]
 pub mod rocks;
+mod selection;
 pub mod sometimes_blocks;
 #[cfg(test)]
 #[cfg(feature = "rocksdb")]
 mod suite;
 
 use std::borrow::Cow;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+
+pub(crate) use selection::open_checkpoint;
+pub use selection::{StorageEngine, open};
+
+/// The file that names the database in use in an engine's directory.
+const CURRENT: &str = "current";
+
+/// The prefix of the names of RocksDB's databases in its directory.
+const DATABASE_PREFIX: &str = "db-";
+
+/// An upper bound for all keys.
+pub const KEYS_END: [u8; 1] = [0xff];
 
 /// Terminates the group prefix of a key. Keys that are equal up to the first terminator form a group. An
 /// engine may use prefix filters to check quickly whether a group exists.
@@ -86,7 +100,7 @@ impl Error {
     /// Whether the operation was skipped because the disk is nearly full.
     pub fn is_full(&self) -> bool {
         let cause = self.source.downcast_ref::<std::io::Error>();
-        cause.is_some_and(|cause| cause.kind() == std::io::ErrorKind::StorageFull)
+        cause.is_some_and(|cause| matches!(cause.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded))
     }
 
     /// Whether the error indicates corrupt data rather than an I/O failure.
@@ -95,24 +109,8 @@ impl Error {
         if rocks::is_corruption(self.source.as_ref()) {
             return true;
         }
-        false
+        self.source.is::<memory::checkpoint::Damaged>()
     }
-}
-
-/// The error message for opening an on-disk database without the `rocksdb` feature.
-pub(crate) const NO_ROCKSDB: &str = "a data directory needs the cargo feature `rocksdb`";
-
-/// Opens the database in `directory`. If `for_replay` is set, compactions are deferred until
-/// [`Engine::resume_compactions`].
-#[cfg(feature = "rocksdb")]
-pub(crate) fn open(directory: &Path, for_replay: bool) -> Result<Arc<dyn Engine>, Error> {
-    let open = if for_replay { rocks::RocksEngine::open_for_replay } else { rocks::RocksEngine::open };
-    Ok(Arc::new(open(directory)?))
-}
-
-#[cfg(not(feature = "rocksdb"))]
-pub(crate) fn open(_directory: &Path, _for_replay: bool) -> Result<Arc<dyn Engine>, Error> {
-    Err(Error::new("open its directory", NO_ROCKSDB))
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -184,8 +182,8 @@ pub trait Engine: Send + Sync + 'static {
     /// Makes all writes durable. Returns `false`, with no effect, if there is not enough disk space.
     fn flush(&self) -> Result<bool, Error>;
 
-    /// Like [`flush`](Engine::flush), but also tells the engine how many bytes were garbage-collected, so
-    /// that it can reclaim their disk space soon.
+    /// Tells the engine how many bytes were garbage-collected, so that it can flush to reclaim their disk
+    /// space. Returns `false` if further deletions must wait for disk space.
     fn flush_deletions(&self, _bytes: u64) -> Result<bool, Error> {
         self.flush()
     }
@@ -194,7 +192,8 @@ pub trait Engine: Send + Sync + 'static {
     /// system. Returns the value of `key` in the checkpoint, so that the caller can identify its content.
     fn checkpoint(&self, into: &Path, key: &[u8]) -> Result<Option<Bytes>, Error>;
 
-    /// Replaces the content with the checkpoint in `from`, which is consumed. Atomic with respect to crashes.
+    /// Replaces the content with the checkpoint in `from`, which is consumed and may come from either engine.
+    /// Atomic with respect to crashes.
     fn restore(&self, from: &Path) -> Result<(), Error>;
 
     /// Resumes compactions if they were postponed during log replay.
@@ -202,13 +201,13 @@ pub trait Engine: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Returns the free disk space in bytes that compactions need to reclaim deleted data. They write new
-    /// tables before removing old ones.
+    /// Returns the free disk space in bytes that the engine needs to reclaim deleted data. It writes new
+    /// files before removing old ones.
     fn compaction_space_bytes(&self) -> u64 {
         0
     }
 
-    /// Returns the approximate disk usage in bytes.
+    /// Returns the approximate size of the data in bytes: on disk for RocksDB, otherwise in memory.
     fn size_bytes(&self) -> u64;
 
     /// Waits for existing readers and releases the engine's files, if it has any. Later calls may fail.

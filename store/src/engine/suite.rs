@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::memory::MemoryEngine;
 use super::rocks::RocksEngine;
-use super::{Batch, Engine, FRONT_BYTES, GROUP_END, Reader, VERSIONS};
+use super::{Batch, Engine, FRONT_BYTES, GROUP_END, Reader, StorageEngine, VERSIONS, open};
 use crate::limits::ENGINE_BLOB_BYTES_MIN;
 
 fn batch(writes: &[(&str, Option<&str>)]) -> Batch {
@@ -194,14 +194,42 @@ fn memory_passes_the_suite() {
     suite(&MemoryEngine::new(), scratch.path());
 }
 
+const ENGINES: [StorageEngine; 2] = [StorageEngine::RocksDb, StorageEngine::Memory];
+
 #[test]
-fn rocks_passes_the_suite() {
-    let scratch = tempfile::tempdir().unwrap();
-    let engine = RocksEngine::open(&scratch.path().join("state")).unwrap();
-    suite(&engine, scratch.path());
-    drop(engine);
-    let engine = RocksEngine::open(&scratch.path().join("state")).unwrap();
-    assert_eq!(scan(&engine, "a", "zz")[1..], ["y=1"], "the restored content survives a restart");
+fn engines_with_a_directory_pass_the_suite() {
+    for kind in ENGINES {
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path().join("state");
+        suite(open(&directory, Some(kind)).unwrap().as_ref(), scratch.path());
+        let engine = open(&directory, None).unwrap();
+        assert_eq!(scan(engine.as_ref(), "x", "zz")[1..], ["y=1"], "{kind}: a restore survives a restart");
+    }
+}
+
+#[test]
+fn an_engine_restores_a_checkpoint_of_the_other_but_refuses_its_directory() {
+    for (from, to) in [(ENGINES[0], ENGINES[1]), (ENGINES[1], ENGINES[0])] {
+        let scratch = tempfile::tempdir().unwrap();
+        let [source, image, target] = ["source", "image", "target"].map(|name| scratch.path().join(name));
+        let (engine, mut writes) = (open(&source, Some(from)).unwrap(), batch(&[("x", Some("1"))]));
+        for (value, sequence) in long_values().into_iter().zip(1..) {
+            writes.put(version(&format!("{sequence:02}"), sequence), value);
+        }
+        engine.write(&writes).unwrap();
+        engine.checkpoint(&image, b"").unwrap();
+        drop(engine);
+        let refused = open(&source, Some(to)).err().unwrap().source.to_string();
+        assert!(refused.contains(&format!("written by the {from} engine")), "{refused}");
+        // Versions that do not know the memory engine open every directory with RocksDB.
+        assert_eq!(RocksEngine::open(&source).is_ok(), from == StorageEngine::RocksDb);
+
+        open(&target, Some(to)).unwrap().restore(&image).unwrap();
+        let engine = open(&target, Some(to)).unwrap();
+        assert_eq!(versions(engine.reader().as_ref()), long_values());
+        assert_eq!(scan(engine.as_ref(), "x", "z"), ["x=1"]);
+        assert!(!image.exists());
+    }
 }
 
 #[test]

@@ -6,11 +6,11 @@ use crate::clock::Clock;
 use crate::engine::Engine;
 use crate::level::Level;
 
-/// A member's replaceable dependencies. The defaults are RocksDB in the data directory, OS threads, sockets
+/// A member's replaceable dependencies. The defaults are a database in the data directory, OS threads, sockets
 /// and the system clock.
 #[derive(Clone, Default)]
 pub struct Dependencies {
-    /// The database; RocksDB if `None`.
+    /// The database. If `None`, the options select it, and the memory engine uses Raft's disk.
     pub engine: Option<Arc<dyn Engine>>,
     /// The data of an in-memory member; empty if `None`. To restart a member after it has stopped, pass the
     /// same value again.

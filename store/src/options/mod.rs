@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 use crate::auth::{jwt, password};
 use crate::backup::directory::Retention;
+use crate::engine::StorageEngine;
 use crate::limits::{FILES_RESERVED, IN_MEMORY_HISTORY_BYTES, IN_MEMORY_QUOTA_BYTES_MIN};
 pub use tls::{AllowedClients, Tls, TlsFiles};
 pub use tls_versions::{TlsVersion, TlsVersions};
@@ -70,8 +71,14 @@ pub struct Options {
     /// Keep the log and state in memory and ignore `data_dir`. The data is lost on exit, so a member that
     /// restarts is replaced by a new one; see `replace_damaged`. Default: false.
     pub in_memory: bool,
-    /// The size of an in-memory member's keys and history, in bytes, at which puts are rejected. At least 64
-    /// MiB. Default: 0, which means a quarter of the process's memory limit.
+    /// The storage engine for `data_dir`. A directory that another engine wrote is refused. Default: `None`,
+    /// which means the engine that wrote the directory. A new directory then uses RocksDB if the `rocksdb`
+    /// feature is enabled, and otherwise the memory engine.
+    pub engine: Option<StorageEngine>,
+    /// The size of the keys and history, in bytes, at which puts are rejected if the member is `in_memory` or
+    /// uses [`StorageEngine::Memory`]. At least 64 MiB. A member also holds what its peers accept, so configure
+    /// all members alike. Default: 0, which means a quarter of the process's memory limit, but at most 1 GiB
+    /// with a data directory.
     pub in_memory_quota_bytes: u64,
     /// The initial members, including this one, as a map from name to peer URL. After the first start, the
     /// stored membership is used instead.
@@ -111,7 +118,7 @@ pub struct Options {
     /// that restarts. Default: true.
     pub replace_damaged: bool,
     /// How long every revision stays readable, in seconds. Revisions that clients compact earlier remain
-    /// available through the history API. 0 keeps everything until a client compacts. An in-memory member
+    /// available through the history API. 0 keeps everything until a client compacts. The memory engine
     /// shortens the window to stay within the `bytes_max` of `history_retention`. Default: 14,400.
     pub history_window_s: u64,
     /// The number of past revisions to keep when compacting by count, regardless of age. 0 disables this
@@ -185,6 +192,7 @@ impl Default for Options {
             name: "default".to_owned(),
             data_dir: PathBuf::new(),
             in_memory: false,
+            engine: None,
             in_memory_quota_bytes: 0,
             members: BTreeMap::new(),
             cluster_state: ClusterState::New,
@@ -268,6 +276,11 @@ impl Options {
         self
     }
 
+    /// Whether a running member keeps all data in memory, with or without a data directory.
+    pub(crate) fn has_memory_engine(&self) -> bool {
+        self.engine == Some(StorageEngine::Memory)
+    }
+
     /// Returns the effective client connection limit.
     pub(crate) fn connections_max(&self) -> usize {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
@@ -299,6 +312,9 @@ impl Options {
         let refuse = |option, detail: String| Err(Error::Options { option, detail });
         if self.data_dir.as_os_str().is_empty() && !self.in_memory {
             return refuse("data_dir", "must be set".to_owned());
+        }
+        if self.in_memory && self.engine == Some(StorageEngine::RocksDb) {
+            return refuse("engine", "RocksDB needs a data directory, but `in_memory` is set".to_owned());
         }
         if (1..IN_MEMORY_QUOTA_BYTES_MIN).contains(&self.in_memory_quota_bytes) {
             return refuse(
@@ -361,6 +377,7 @@ mod tests {
         };
         check(Options::default(), "data_dir");
         check(Options { in_memory_quota_bytes: 1, ..Options::in_memory() }, "in_memory_quota_bytes");
+        check(Options { engine: Some(StorageEngine::RocksDb), ..Options::in_memory() }, "engine");
         check(Options::member("b", "/d", members.clone()), "peer_url");
         check(
             Options { peer_url: "http://h:2".into(), ..Options::member("a", "/d", members.clone()) },

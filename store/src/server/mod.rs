@@ -21,7 +21,7 @@ use tonic::service::Routes;
 use crate::Error;
 use crate::clock::now_unix_ms;
 use crate::data_dir::{self, Identity, damage};
-use crate::engine;
+use crate::engine::StorageEngine;
 use crate::in_memory::{self, Scratch};
 use crate::level::Level;
 use crate::limits::CERTIFICATE_RELOAD_INTERVAL;
@@ -108,9 +108,6 @@ impl Server {
         options.validate()?;
         let scratch =
             options.in_memory.then(|| in_memory::prepare(&mut options, &mut dependencies)).transpose()?;
-        if dependencies.engine.is_none() && !cfg!(feature = "rocksdb") {
-            return Err(Error::Options { option: "data_dir", detail: engine::NO_ROCKSDB.to_owned() });
-        }
         let signer = options.auth_token.signer()?;
         let load = |tls: &Option<Tls>| {
             tls.as_ref().map(|tls| Certificates::new(tls, &options.tls_versions)).transpose()
@@ -121,7 +118,10 @@ impl Server {
         let lock = (!options.in_memory).then(|| data_dir::open(&options.data_dir)).transpose()?;
         damage::check(&options.data_dir)?;
         background::remove_unfinished_backup(&options.data_dir);
-        let machine = open_state(&options, &dependencies).await?;
+        let machine = open_state(&mut options, &dependencies).await?;
+        if options.has_memory_engine() {
+            in_memory::set_limits(&mut options);
+        }
         let is_new = !machine.has_position()?;
         let may_found = bootstrap::is_bootstrap_start(&options) && is_new;
         let identity = bootstrap::identify(&options, dial, is_new).await?;
@@ -273,12 +273,18 @@ impl Drop for Server {
     }
 }
 
-/// Opens the database of the member.
-async fn open_state(options: &Options, dependencies: &Dependencies) -> Result<Arc<Machine>, Error> {
+/// Opens the database of the member, and records its engine in `options`.
+async fn open_state(options: &mut Options, dependencies: &Dependencies) -> Result<Arc<Machine>, Error> {
     let (work, state_dir) = (dependencies.raft.work, options.data_dir.join(data_dir::STATE));
     let engine = match dependencies.engine.clone() {
         Some(engine) => engine,
-        None => run_blocking(work, move || engine::open(&state_dir, true)).await?,
+        None => {
+            let disk = dependencies.raft.disk.clone();
+            let selected = StorageEngine::select(disk.as_ref(), &state_dir, options.engine)
+                .map_err(|error| Error::Directory { path: state_dir.clone(), detail: error.to_string() })?;
+            options.engine = Some(selected);
+            run_blocking(work, move || selected.open_for_replay(disk, &state_dir)).await?
+        }
     };
     Ok(Arc::new(Machine::open_on(engine, work, dependencies.level.unwrap_or(Level::KNOWN))?))
 }

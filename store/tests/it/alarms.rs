@@ -10,6 +10,10 @@ use tonic::transport::Channel;
 use crate::cluster::{Cluster, put_with_retries, wait_for, wait_until};
 use crate::single::{listen, quick, restart};
 
+crate::engines::also_on_memory_engine! {
+    a_full_disk_alarm_is_cluster_wide_until_space_is_freed,
+}
+
 const NO_SPACE: i32 = pb::AlarmType::Nospace as i32;
 
 async fn connect(url: &str) -> Channel {

@@ -9,9 +9,9 @@ use futures::TryStreamExt;
 use proto::etcd::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
 use store::backup::directory::{Directory, Retention};
 use store::backup::image::{Decoder, Encoder, SizeCounter};
-use store::backup::restore::{BUMP_DEFAULT, Plan, PointInTime, Restored, run};
+use store::backup::restore::{BUMP_DEFAULT, Plan, PointInTime, Restored, run_with};
 use store::backup::{Error, Header, WANTS_IMAGE, etcd, file, stopped};
-use store::engine::{Batch, Engine, rocks::RocksEngine};
+use store::engine::{Batch, rocks::RocksEngine};
 use store::limits::RECORD_BYTES_MAX;
 use store::mvcc::{self, meta::FORMAT};
 use store::{Handle, Listeners, Options, Server};
@@ -19,8 +19,18 @@ use store_client::testing::{delete, list, put, watch_prefix};
 use store_client::{Error as Refusal, Kv, LeaseId, Revision};
 
 use crate::cluster::{Cluster, assert_same_hash, bind, put_leased, put_with_retries, retry, wait_for};
+use crate::engines::ENGINE;
 use crate::local::Local;
 use crate::single::{listen, quick};
+
+crate::engines::also_on_memory_engine! {
+    a_restored_member_serves_the_data_at_unused_revisions,
+    any_revision_of_the_image_can_be_restored,
+    three_members_restored_from_one_image_are_one_cluster_and_others_are_not,
+    a_stopped_member_can_be_backed_up,
+    a_backup_from_another_version_is_not_mistaken_for_ours,
+    a_member_backs_itself_up_on_a_schedule,
+}
 
 /// Saves a member's snapshot image to `path`.
 pub async fn save(handle: &Handle, path: &Path) -> Header {
@@ -52,6 +62,10 @@ pub fn plan(image: &Path, data_dir: PathBuf) -> Plan {
         bump: BUMP_DEFAULT,
         mark_compacted: false,
     }
+}
+
+fn run(plan: &Plan) -> Result<Restored, Error> {
+    run_with(plan, ENGINE.get())
 }
 
 /// A member with some history: compacted up to 10, newest revision 26.
@@ -381,7 +395,7 @@ fn directory_backups_are_incremental_and_each_restores() {
 #[test]
 fn a_backup_from_another_version_is_not_mistaken_for_ours() {
     let scratch = tempfile::tempdir().unwrap();
-    let engine = Arc::new(RocksEngine::open(&scratch.path().join("state")).unwrap());
+    let engine = store::engine::open(&scratch.path().join("state"), ENGINE.get()).unwrap();
     let local = Local::new(engine.clone());
     put_bulk(&local, "a");
     let mut batch = Batch::default();
@@ -417,6 +431,8 @@ async fn a_member_backs_itself_up_on_a_schedule() {
     server.stop().await.unwrap();
     let directory = Directory::open(&root).unwrap();
     assert_eq!(directory.verify(|name, detail| panic!("{name}: {detail}")).unwrap(), 1);
+    let (name, image) = (directory.names().unwrap().remove(0), scratch.path().join("image"));
+    assert_eq!(directory.image(&name, &image, &scratch.path().join("assembled")).unwrap().keys, 1);
 }
 
 /// Encodes an image, and fills in its length and its number of entries.

@@ -17,6 +17,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::single::{quick, restart};
 
+crate::engines::also_on_memory_engine! {
+    every_member_reads_and_writes,
+    a_watch_on_a_follower_outlives_the_leader_without_a_gap,
+    leases_outlive_the_leader_and_then_expire,
+}
+
 /// Stores logs on a simulated disk, because a real one can stall beyond the election timeout and make members
 /// appear failed.
 pub fn simulated_disk() -> Dependencies {

@@ -5,16 +5,24 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use raft::{Member, MemberId};
-use store::engine::{Batch, Engine, rocks::RocksEngine};
+use store::engine::{self, Batch};
 use store::mvcc::layout::{self, Version};
 use store::mvcc::meta::FORMAT;
-use store::{Error, Options, Server};
+use store::{Error, Options, Server, StorageEngine};
 use store_client::testing::{DEADLINE, put};
 use store_client::{Error as Refusal, KeyRange, Kv, Op, Range, Txn};
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::{Cluster, put_with_retries, retry, wait_for};
 use crate::single::{quick, restart};
+
+crate::engines::also_on_memory_engine! {
+    a_corrupt_identity_blocks_startup_and_a_missing_one_is_rebuilt,
+    a_directory_of_another_version_is_refused_and_stays_as_it_is,
+    a_member_with_another_state_is_found_by_its_hash_and_stops,
+    a_corrupt_member_rejoins_under_a_new_id_if_allowed,
+    a_member_whose_disk_was_reverted_catches_up,
+}
 
 fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
@@ -114,7 +122,7 @@ async fn a_directory_of_another_version_is_refused_and_stays_as_it_is() {
     put(&server.handle(), "k", "v").await;
     server.stop().await.unwrap();
     let set_format = |format| {
-        let engine = RocksEngine::open(&options.data_dir.join("state")).unwrap();
+        let engine = engine::open(&options.data_dir.join("state"), None).unwrap();
         let mut batch = Batch::default();
         batch.put([&[layout::META], &b"format"[..]].concat(), vec![format]);
         engine.write(&batch).unwrap();
@@ -147,7 +155,7 @@ async fn a_member_with_another_state_is_found_by_its_hash_and_stops() {
     {
         // Background work of the stopped member may still have the database open.
         let engine = wait_for("the state to be given back", || {
-            RocksEngine::open(&options.data_dir.join("state")).ok()
+            engine::open(&options.data_dir.join("state"), None).ok()
         })
         .await;
         let mut batch = Batch::default();
@@ -255,6 +263,35 @@ async fn a_corrupt_member_rejoins_under_a_new_id_if_allowed() {
         assert!(ended.to_string().contains("came back without the data it had"), "{ended}");
         last = begins_anew(&mut cluster, &victim, &options, last).await;
     }
+    cluster.agree().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_with_a_damaged_or_lost_checkpoint_is_refused_and_can_be_replaced() {
+    let mut cluster = Cluster::start_with(|options| {
+        options.configure(|it| (it.engine, it.snapshot_entries) = (Some(StorageEngine::Memory), 5))
+    })
+    .await;
+    let leader = cluster.leader().await;
+    let victim = cluster.follower(&leader);
+    let (old, options) = (cluster.handle(&victim).member_id(), cluster.options[&victim].clone());
+    while cluster.handle(&victim).raft().status().purged_index.0 == 0 {
+        put_with_retries(&cluster.handle(&leader), "k", "right").await;
+    }
+    cluster.stop(&victim).await;
+    let (state, aside) = (options.data_dir.join("state"), options.data_dir.join("aside"));
+    let check = async |expected: &str| {
+        let refused = format!("{:?}", refusal(&options).await);
+        assert!(refused.contains(expected), "{refused}");
+    };
+    std::fs::rename(&state, &aside).unwrap();
+    check("the log is purged").await;
+    std::fs::remove_file(state.join("content")).unwrap();
+    check("the file is missing").await;
+    std::fs::rename(aside.join("content"), state.join("content")).unwrap();
+    flip_bit(&state.join("content"), 24);
+    check("does not match its checksum").await;
+    begins_anew(&mut cluster, &victim, &options.configure(|it| it.replace_damaged = true), old).await;
     cluster.agree().await;
 }
 

@@ -11,6 +11,7 @@ mod certificates;
 mod cluster;
 mod damage;
 mod embedded;
+mod engines;
 mod etcd;
 mod flood;
 mod gateway;

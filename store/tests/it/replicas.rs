@@ -20,6 +20,11 @@ use tokio::time::timeout;
 use self::linear::{Model, Timed, Verdict};
 use crate::cluster::{put_with_retries, retry, wait_for};
 
+crate::engines::also_on_memory_engine! {
+    a_wiped_majority_waits_until_the_survivor_is_restored,
+    replicas_are_linearizable_through_leader_stops_restarts_a_wiped_disk_and_a_restore,
+}
+
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 /// Long enough for several rounds of probes, and for a leader to notice that a member is silent.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -63,6 +68,7 @@ impl Set {
     fn options(&self, at: usize) -> Options {
         Options::replica(&at.to_string(), self.path(at)).configure(|it| {
             it.in_memory = self.in_memory;
+            it.engine = crate::engines::ENGINE.get();
             it.free_bytes_min = 0;
         })
     }

@@ -12,6 +12,13 @@ use store_client::{KeyRange, Kv, LeaseId, Range, Revision, Watch, WatchMessage};
 
 use crate::cluster::{retry, wait_until};
 
+crate::engines::also_on_memory_engine! {
+    a_single_member_passes_the_suite,
+    a_restart_preserves_unflushed_writes,
+    the_configured_number_of_revisions_is_retained,
+    the_data_directory_is_private,
+}
+
 /// Shortens timeouts and intervals for tests.
 pub fn quick(options: Options) -> Options {
     options.configure(|it| {
@@ -20,6 +27,7 @@ pub fn quick(options: Options) -> Options {
         it.progress_notify_interval_ms = 100;
         it.free_bytes_min = 0;
         it.replace_damaged = false;
+        it.engine = it.engine.or(crate::engines::ENGINE.get());
     })
 }
 

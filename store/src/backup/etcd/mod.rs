@@ -119,7 +119,7 @@ pub fn image(path: &Path, sum: ChecksumPolicy, image: &Path, scratch: &Path) -> 
     let mut database = Database::open(snapshot)?;
     directory::remove(scratch)?;
     crate::private_files::create_work_dir(scratch).map_err(Error::file("create", scratch))?;
-    let made = engine::open(scratch, false).map_err(Error::from).and_then(|engine| {
+    let made = engine::open(scratch, None).map_err(Error::from).and_then(|engine| {
         read::read(&mut database, &*engine)?;
         // Derive the cluster and member IDs from the snapshot's digest so that, where possible, members
         // restored from different snapshots can be told apart. See `restore`.

@@ -66,7 +66,7 @@ struct Source<'r> {
 
 impl<'r> Source<'r> {
     fn new(reader: &'r dyn Reader, sort_bytes: usize) -> Result<Self, Error> {
-        let mut cursor = reader.scan_cursor(b"", &export::END);
+        let mut cursor = reader.scan_cursor(b"", &engine::KEYS_END);
         let revisions = export::current_revisions(cursor.as_mut())?;
         let accounts = record::read(&mut Table::of(cursor.as_mut(), layout::AUTH))?;
         let others = accounts.users.values().filter_map(|user| user.password.as_ref());

@@ -31,15 +31,15 @@ use std::time::Instant;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raft::disk::RealDisk;
 use rocksdb::{DB, Options, checkpoint::Checkpoint};
 
-use super::{Batch, Blocking, Engine, Error, Reader};
+use super::memory::checkpoint as memory_checkpoint;
+use super::{Batch, Blocking, CURRENT, DATABASE_PREFIX, Engine, Error, Reader};
 use crate::limits;
 use closed::Closed;
 use database::{Database, free_bytes};
 use reader::RocksReader;
-
-const CURRENT: &str = "current";
 
 /// An [`Engine`] on RocksDB.
 pub struct RocksEngine {
@@ -75,12 +75,20 @@ impl RocksEngine {
             Err(error) => return Err(failed(error)),
         };
         remove_leftovers(directory, &name).map_err(failed)?;
-        let database = Database::open(&directory.join(name), postponed)?;
-        Ok(Self {
+        Ok(Self::new(directory, Database::open(&directory.join(name), postponed)?))
+    }
+
+    /// Opens a [checkpoint](Engine::checkpoint) in place.
+    pub(super) fn open_checkpoint(path: &Path) -> Result<Self, Error> {
+        Ok(Self::new(path, Database::open(path, false)?))
+    }
+
+    fn new(directory: &Path, database: Database) -> Self {
+        Self {
             directory: directory.to_owned(),
             database: ArcSwapOption::new(Some(Arc::new(database))),
             restoring: Mutex::new(()),
-        })
+        }
     }
 
     fn database(&self) -> Result<Arc<Database>, Error> {
@@ -148,8 +156,14 @@ impl Engine for RocksEngine {
         let generation = old.generation() + 1;
         let name = format!("db-{generation}");
         let path = self.directory.join(&name);
-        fs::rename(from, &path).map_err(failed)?;
-        let database = Database::open(&path, false)?;
+        let database = if from.join(memory_checkpoint::FILE).exists() {
+            let database = import(&from.join(memory_checkpoint::FILE), &path)?;
+            fs::remove_dir_all(from).map_err(failed)?;
+            database
+        } else {
+            fs::rename(from, &path).map_err(failed)?;
+            Database::open(&path, false)?
+        };
         set_current(&self.directory, &name).map_err(failed)?;
         self.database.store(Some(Arc::new(database)));
         old.set_replaced();
@@ -189,6 +203,18 @@ impl Engine for RocksEngine {
     }
 }
 
+/// Creates a durable database at `path` from a checkpoint file of the memory engine.
+fn import(checkpoint: &Path, path: &Path) -> Result<Database, Error> {
+    let database = Database::open(path, false)?;
+    memory_checkpoint::read(&RealDisk, checkpoint, &mut |key, value| {
+        let mut batch = Batch::default();
+        batch.put(key, value);
+        database.write(&batch, Blocking::Allowed)
+    })?;
+    database.flush()?;
+    Ok(database)
+}
+
 /// Whether RocksDB reports a wrong checksum, or the blob of a value is missing or damaged.
 pub(super) fn is_corruption(source: &(dyn std::error::Error + 'static)) -> bool {
     let error = source.downcast_ref::<rocksdb::Error>();
@@ -212,7 +238,7 @@ fn remove_leftovers(directory: &Path, current: &str) -> io::Result<()> {
         let entry = entry?;
         let name = entry.file_name();
         let name = name.to_string_lossy();
-        if name.starts_with("db-") && name != current {
+        if name.starts_with(DATABASE_PREFIX) && name != current {
             fs::remove_dir_all(entry.path())?;
         }
     }

@@ -1,5 +1,5 @@
 //! Monitors free disk space. Puts are rejected before the disk fills up and accepted again when space is
-//! available. For an in-memory member, its quota takes the place of the disk.
+//! available. The memory engine's quota counts as a second disk, and the one with less room decides.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -19,6 +19,8 @@ use crate::limits::{
 #[derive(Debug, Default)]
 pub struct DiskSpace {
     is_full: AtomicBool,
+    /// The memory engine has reached its quota.
+    is_out_of_memory: AtomicBool,
     /// The disk is full, or will be soon.
     is_low_on_space: AtomicBool,
     /// Bytes that must be free for puts to be accepted.
@@ -37,6 +39,11 @@ impl DiskSpace {
     /// Whether the disk is so full that puts are refused.
     pub fn is_full(&self) -> bool {
         self.is_full.load(Ordering::Relaxed)
+    }
+
+    /// Whether puts are refused because the memory engine has reached its quota.
+    pub fn is_out_of_memory(&self) -> bool {
+        self.is_out_of_memory.load(Ordering::Relaxed)
     }
 
     /// Whether the disk is full, or will be soon.
@@ -72,7 +79,7 @@ impl Handle {
     pub(in crate::member) fn check_disk_space(&self, writes: bool) -> Result<(), Error> {
         let space = &self.shared.disk_space;
         // Memory fills too quickly to rely on the periodic check.
-        if writes && free_memory_bytes(self).is_some_and(|free| free == 0 || space.is_full()) {
+        if writes && free_memory_bytes(self).is_some_and(|free| free == 0 || space.is_out_of_memory()) {
             let (id, quota) = (self.member_id(), self.options().in_memory_quota_bytes);
             return Err(Error::NoSpace(format!("{id} has reached its memory quota of {quota} bytes")));
         }
@@ -89,30 +96,49 @@ impl Handle {
     }
 }
 
+/// A measurement of the disk or of the memory quota.
+#[derive(Clone, Copy)]
+struct Space {
+    free_bytes: u64,
+    /// Bytes that must be free for puts to be accepted.
+    needed_bytes: u64,
+    /// The size of the disk, or 0 for the memory quota, which is not shared with other programs.
+    total_bytes: u64,
+    /// The margin above `needed_bytes` within which space counts as low.
+    near_bytes: u64,
+}
+
+impl Space {
+    fn is_full(&self) -> bool {
+        self.free_bytes < self.needed_bytes
+    }
+
+    fn is_low(&self) -> bool {
+        self.free_bytes < self.needed_bytes.saturating_add(self.near_bytes)
+    }
+}
+
 /// Polls free disk space until the member stops. Polls more often when space is low.
 pub async fn watch(member: Handle) -> Result<(), crate::Error> {
-    let near = match member.options().in_memory {
-        true => member.options().in_memory_quota_bytes / IN_MEMORY_NEAR_DIVISOR,
-        false => member.options().free_bytes_min.saturating_mul(SPACE_NEAR_FACTOR),
-    };
+    let mut was_log_full = false;
     loop {
         let looking = member.clone();
-        let measure = move || {
-            if let Some(free_bytes) = free_memory_bytes(&looking) {
-                // Removing data from memory needs no spare space.
-                return Ok((free_bytes, 1));
-            }
-            let directory = looking.options().data_dir.as_path();
-            let (disk, free_bytes) = (rustix::fs::statvfs(directory)?, RealDisk.free_bytes(directory)?);
-            let total_bytes = disk.f_blocks.saturating_mul(disk.f_frsize);
-            looking.shared.disk_space.total_bytes.store(total_bytes, Ordering::Relaxed);
-            Ok::<_, std::io::Error>((free_bytes, needed_bytes(&looking)))
-        };
+        let disk = member.machine().work().run(move || measure_disk(&looking)).await.ok().flatten();
+        let memory = measure_memory(&member);
+        let spaces = || disk.into_iter().chain(memory);
         let mut is_near = false;
-        if let Ok(Ok((free_bytes, needed_bytes))) = member.machine().work().run(measure).await {
-            let is_low_on_space = free_bytes < needed_bytes.saturating_add(near);
-            handle_free_space(&member, free_bytes, needed_bytes, is_low_on_space).await;
-            is_near = is_low_on_space && free_bytes >= needed_bytes;
+        if let Some(space) = spaces().min_by_key(|it| i128::from(it.free_bytes) - i128::from(it.needed_bytes))
+        {
+            let is_low_on_space = spaces().any(|it| it.is_low());
+            let is_out_of_memory = memory.is_some_and(|it| it.is_full());
+            member.shared.disk_space.is_out_of_memory.store(is_out_of_memory, Ordering::Relaxed);
+            // A shorter log frees memory only if the member has no disk.
+            let is_log_full = disk.or(memory).is_some_and(|it| it.is_full());
+            if std::mem::replace(&mut was_log_full, is_log_full) || is_log_full {
+                member.raft().set_low_disk_space(is_log_full);
+            }
+            handle_free_space(&member, space, is_low_on_space).await;
+            is_near = is_low_on_space && !space.is_full();
         }
         sleep(SPACE_CHECK_INTERVAL_NEAR).await;
         if !is_near {
@@ -124,11 +150,29 @@ pub async fn watch(member: Handle) -> Result<(), crate::Error> {
     }
 }
 
-/// Returns the unused part of an in-memory member's quota.
+/// Returns `None` if the member has no disk, or if it cannot be measured. Blocks.
+fn measure_disk(member: &Handle) -> Option<Space> {
+    let options = Some(member.options()).filter(|options| !options.in_memory)?;
+    let disk = rustix::fs::statvfs(&options.data_dir).ok()?;
+    Some(Space {
+        free_bytes: RealDisk.free_bytes(&options.data_dir).ok()?,
+        needed_bytes: needed_bytes(member),
+        total_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+        near_bytes: options.free_bytes_min.saturating_mul(SPACE_NEAR_FACTOR),
+    })
+}
+
+fn measure_memory(member: &Handle) -> Option<Space> {
+    let near_bytes = member.options().in_memory_quota_bytes / IN_MEMORY_NEAR_DIVISOR;
+    // Removing data from memory needs no spare space.
+    Some(Space { free_bytes: free_memory_bytes(member)?, needed_bytes: 1, total_bytes: 0, near_bytes })
+}
+
+/// Returns the unused part of the memory engine's quota.
 fn free_memory_bytes(member: &Handle) -> Option<u64> {
     let options = member.options();
     options
-        .in_memory
+        .has_memory_engine()
         .then(|| options.in_memory_quota_bytes.saturating_sub(member.machine().engine().size_bytes()))
 }
 
@@ -142,8 +186,8 @@ fn needed_bytes(member: &Handle) -> u64 {
     }
 }
 
-async fn handle_free_space(member: &Handle, free_bytes: u64, needed_bytes: u64, is_low_on_space: bool) {
-    let is_full = free_bytes < needed_bytes;
+async fn handle_free_space(member: &Handle, measured: Space, is_low_on_space: bool) {
+    let (Space { free_bytes, needed_bytes, total_bytes, .. }, is_full) = (measured, measured.is_full());
     let (machine, space) = (member.machine(), &member.shared.disk_space);
     let was_scarce = space.is_low_on_space.swap(is_low_on_space, Ordering::Relaxed);
     if is_low_on_space && !was_scarce {
@@ -157,9 +201,10 @@ async fn handle_free_space(member: &Handle, free_bytes: u64, needed_bytes: u64, 
     }
     space.needed_bytes.store(needed_bytes, Ordering::Relaxed);
     space.free_bytes.store(free_bytes, Ordering::Relaxed);
+    space.total_bytes.store(total_bytes, Ordering::Relaxed);
     let was_full = space.is_full.swap(is_full, Ordering::Relaxed);
     match (was_full, is_full) {
-        (false, true) if member.options().in_memory => {
+        (false, true) if space.is_out_of_memory() => {
             tracing::error!("the memory quota is reached: writes are refused");
         }
         (false, true) => {
@@ -167,9 +212,6 @@ async fn handle_free_space(member: &Handle, free_bytes: u64, needed_bytes: u64, 
         }
         (true, false) => tracing::info!(free_bytes, "disk space recovered: writes are accepted"),
         (false, false) | (true, true) => {}
-    }
-    if was_full || is_full {
-        member.raft().set_low_disk_space(is_full);
     }
     alarms::report_space(member, is_full).await;
     if is_full {

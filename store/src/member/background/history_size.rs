@@ -26,7 +26,7 @@ pub async fn compact_by_size(member: Handle) -> Result<(), Error> {
         ticks.tick().await;
         let (revision, bytes) = position();
         // A full member accepts no more puts, and only compaction frees the memory of deleted keys.
-        let is_out_of_memory = member.options().in_memory && member.shared.disk_space.is_full();
+        let is_out_of_memory = member.shared.disk_space.is_out_of_memory();
         if !is_out_of_memory && bytes - marked_bytes < budget(&member).max(RETENTION_BYTES_MIN) / 2 {
             continue;
         }

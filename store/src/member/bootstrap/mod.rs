@@ -25,8 +25,8 @@ use super::{Dependencies, Handle, Peers, Sizes};
 use crate::Error;
 use crate::data_dir::{self, Identity, identity, set_aside};
 use crate::limits::{
-    CLUSTER_PROBE_TIMEOUT, ENGINE_RESERVE_BYTES, IN_MEMORY_LOG_BYTES_MAX, JOIN_ATTEMPTS, JOIN_TIMEOUT,
-    RECORD_BYTES_MAX,
+    CHECKPOINT_QUOTA_DIVISOR, CLUSTER_PROBE_TIMEOUT, ENGINE_RESERVE_BYTES, IN_MEMORY_LOG_BYTES_MAX,
+    JOIN_ATTEMPTS, JOIN_TIMEOUT, RECORD_BYTES_MAX,
 };
 use crate::machine::Machine;
 use crate::options::{ClusterState, Options};
@@ -251,7 +251,10 @@ pub async fn start_raft(
         log_segment_bytes: defaults.log_segment_bytes,
         log_keep_bytes: defaults.log_keep_bytes,
         log_keep_absent_ms: defaults.log_keep_absent_ms,
-        snapshot_bytes: defaults.snapshot_bytes,
+        snapshot_bytes: match options.has_memory_engine() {
+            true => defaults.snapshot_bytes.max(options.in_memory_quota_bytes / CHECKPOINT_QUOTA_DIVISOR),
+            false => defaults.snapshot_bytes,
+        },
     });
     let raft_options = raft::Options {
         id: identity.id,

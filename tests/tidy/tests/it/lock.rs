@@ -35,7 +35,7 @@ fn no_banned_crate_is_built() {
 /// that must not be.
 const LEAN: &[(&str, &str, &str, &[&str])] = &[
     ("kontiki-store", "default", "librocksdb-sys", &["kontiki-api", "kontiki-apiserver", "k8s-openapi"]),
-    ("kontiki-store", "", "kontiki-raft", &["librocksdb-sys"]),
+    ("kontiki-store", "", "kontiki-raft", &["librocksdb-sys", "bindgen", "clang-sys"]),
     (
         "kontiki",
         "default",
