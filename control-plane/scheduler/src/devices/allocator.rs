@@ -3,6 +3,8 @@
 //! Like kube-scheduler, it tries requests and alternatives in order, and devices by driver, pool and slice.
 //! The first solution is therefore the one that users and drivers expect.
 
+use std::collections::HashMap;
+
 use api::quantity::Quantity;
 use expressions::{Budget, EvaluationError};
 use k8s_openapi::api::resource::v1::Device;
@@ -10,7 +12,7 @@ use k8s_openapi::api::resource::v1::Device;
 use super::{
     Devices, Usage,
     capacity::{self, Amounts},
-    pool::{Pool, State, counters_of, is_shareable},
+    pool::{Pool, PoolId, State, counters_of, is_shareable},
     request::{Alternative, Requests},
 };
 use crate::{
@@ -28,6 +30,9 @@ pub(crate) enum Failure {
 }
 
 const TIMED_OUT: Failure = Failure::Unfit("timed out trying to allocate devices");
+
+/// Amounts by counter set and counter name.
+type Counters<'a> = HashMap<(&'a str, &'a str), Quantity>;
 
 /// A pod's budget for device matching, shared across all nodes.
 pub(crate) struct MatchBudget {
@@ -110,7 +115,9 @@ pub(crate) fn allocate<'a>(
         let of = |alternative| offers_for(alternative, &pools, node, devices, budget, &origin);
         offers.push(request.alternatives.iter().map(of).collect::<Vec<_>>());
     }
-    let mut search = Search { requests, offers: &offers, devices, chosen: Vec::new(), steps };
+    let spent = pools.iter().filter(|pool| !pool.counters.is_empty());
+    let spent = spent.map(|pool| (&pool.id, spent_counters(pool, devices))).collect();
+    let mut search = Search { requests, offers: &offers, spent, chosen: Vec::new(), steps };
     search.check_sizes()?;
     if search.serve(0)? {
         let owned = |chosen: &TentativeChoice<'_, 'a>| Choice {
@@ -126,6 +133,18 @@ pub(crate) fn allocate<'a>(
     } else {
         "cannot allocate all claims"
     }))
+}
+
+/// Sums the counters that a pool's allocated devices consume.
+fn spent_counters<'a>(pool: &'a Pool, devices: &Devices) -> Counters<'a> {
+    let mut spent = Counters::new();
+    let Some(allocated) = devices.usage.get(&pool.id) else { return spent };
+    let in_use = pool.devices().filter(|device| allocated.contains_key(&device.name));
+    for (set, name, amount) in in_use.flat_map(counters_of) {
+        let total = spent.entry((set, name)).or_default();
+        *total = total.plus(amount);
+    }
+    spent
 }
 
 /// Returns the pools accessible from a node. Those without binding conditions there come first.
@@ -234,7 +253,8 @@ struct Search<'s, 'a> {
     requests: &'s Requests<'s>,
     /// The candidate devices, indexed by device request and then by `firstAvailable` alternative.
     offers: &'s [Vec<Offers<'a>>],
-    devices: &'a Devices,
+    /// The counters that other claims consume, for each pool that has any.
+    spent: HashMap<&'a PoolId, Counters<'a>>,
     chosen: Vec<TentativeChoice<'s, 'a>>,
     steps: usize,
 }
@@ -299,9 +319,8 @@ impl<'s, 'a> Search<'s, 'a> {
         let offers: &'s Offers<'a> = &self.offers[request][alternative];
         let last = (offers.all.len() + 1).saturating_sub(missing);
         for (at, offer) in offers.all.iter().enumerate().take(last).skip(first) {
-            // Checking shared counters sums over the whole pool, so charge one search step per device in the
-            // pool.
-            let cost = if offer.pool.counters.is_empty() { 1 } else { offer.pool.len() };
+            // Checking shared counters sums over the chosen devices.
+            let cost = if offer.pool.counters.is_empty() { 1 } else { 1 + self.chosen.len() };
             self.steps = self.steps.checked_sub(cost).ok_or(TIMED_OUT)?;
             let next = TentativeChoice { request, alternative, offer };
             if self.is_free(&next) && self.meets_constraints(&next) && self.has_counters(&next) {
@@ -377,16 +396,16 @@ impl<'s, 'a> Search<'s, 'a> {
         if pool.counters.is_empty() || self.chosen_alternative(next).has_admin_access || is_counted() {
             return true;
         }
-        let allocated = self.devices.usage.get(&pool.id);
-        let is_used = |(at, device): &(usize, &Device)| {
-            *at == next.offer.at
-                || allocated.is_some_and(|all| all.contains_key(&device.name))
-                || self.devices_in_use().any(|other| std::ptr::eq(other.pool, pool) && other.at == *at)
-        };
-        let taken: Vec<_> =
-            pool.devices().enumerate().filter(is_used).flat_map(|(_, device)| counters_of(device)).collect();
+        let is_new = |other: &&Offer<'_>| std::ptr::eq(other.pool, pool) && other.usage.is_none();
+        let mut chosen: Vec<usize> = self.devices_in_use().filter(is_new).map(|other| other.at).collect();
+        chosen.push(next.offer.at);
+        chosen.sort_unstable();
+        chosen.dedup();
+        let taken: Vec<_> = chosen.into_iter().flat_map(|at| counters_of(pool.device(at))).collect();
         counters_of(next.offer.device()).all(|(set, name, _)| {
-            let amounts = taken.iter().filter(|one| one.0 == set && one.1 == name).map(|one| one.2);
+            let spent = self.spent.get(&pool.id).and_then(|spent| spent.get(&(set, name))).copied();
+            let amounts =
+                taken.iter().filter(|one| one.0 == set && one.1 == name).map(|one| one.2).chain(spent);
             pool.counters.get(set).and_then(|set| set.get(name)).is_some_and(|all| sum(amounts) <= *all)
         })
     }

@@ -201,6 +201,28 @@ fn partitions_take_from_shared_counters() {
 }
 
 #[test]
+fn the_last_partition_of_a_large_pool_is_found_with_the_smallest_share_of_steps() {
+    let mut cluster = two_nodes();
+    let one = json!({"memory": {"value": "1"}});
+    let part = |at: usize| {
+        let set = if at < 249 { "busy" } else { "free" };
+        json!({"name": format!("d{at}"), "consumesCounters": [{"counterSet": set, "counters": one}]})
+    };
+    let sets = ["busy", "free"].map(|name| json!({"name": name, "counters": one}));
+    let devices: Vec<_> = (0..250).map(part).collect();
+    publish(&mut cluster, "s", "a", json!({"sharedCounters": sets, "devices": devices}));
+    assert_eq!(allocate(&mut cluster, "1", exactly(json!({}))), "a: r=d0");
+    let claim =
+        json!({"metadata": {"namespace": "default", "name": "2"}, "spec": {"devices": exactly(json!({}))}});
+    cluster
+        .devices
+        .put_claim(&ObjectKey::new("default", "2"), Some(Arc::new(serde_json::from_value(claim).unwrap())));
+    let pod = pod("p", json!({"spec": {"resourceClaims": [{"name": "c", "resourceClaimName": "2"}]}}));
+    let mut plugin = DynamicResources::prepare(&pod, &cluster.devices).unwrap();
+    plugin.filter(&cluster.nodes[0], 5_000).unwrap().unwrap();
+}
+
+#[test]
 fn a_shareable_device_is_given_out_until_its_capacity_is_used() {
     let mut cluster = two_nodes();
     let link =
