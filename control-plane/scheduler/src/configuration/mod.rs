@@ -145,7 +145,7 @@ fn options(file: File, registry: Registry, connect: Connect<'_>) -> Result<Optio
     }
     for (at, written) in file.extenders.iter().enumerate() {
         let extender = extender(written, connect).map_err(|why| format!("extenders[{at}]: {why}"))?;
-        options.extenders.push(Arc::new(extender));
+        options.extenders.extend(extender.map(Arc::new));
         for ignored in written.managed_resources.iter().filter(|one| one.ignored_by_scheduler) {
             options.profiles.iter_mut().for_each(|profile| profile.fit.ignored.push(ignored.name.clone()));
         }
@@ -158,7 +158,8 @@ fn options(file: File, registry: Registry, connect: Connect<'_>) -> Result<Optio
     Ok(options)
 }
 
-fn extender(written: &ExtenderConfig, connect: Connect<'_>) -> Result<Extender, String> {
+/// Returns `None` for an entry without verbs, which only declares resources and needs no URL.
+fn extender(written: &ExtenderConfig, connect: Connect<'_>) -> Result<Option<Extender>, String> {
     let verb = |verb: &String| Some(verb.clone()).filter(|verb| !verb.is_empty());
     if !written.preempt_verb.is_empty() {
         return Err("preemptVerb is not supported: extenders do not take part in preemption".to_owned());
@@ -171,8 +172,12 @@ fn extender(written: &ExtenderConfig, connect: Connect<'_>) -> Result<Extender, 
         Some(Ok(timeout)) if !timeout.is_zero() => timeout,
         Some(Ok(_)) | None => EXTENDER_TIMEOUT,
     };
+    if [&written.filter_verb, &written.prioritize_verb, &written.bind_verb].iter().all(|verb| verb.is_empty())
+    {
+        return Ok(None);
+    }
     let url = written.url_prefix.trim_end_matches('/');
-    Ok(Extender {
+    Ok(Some(Extender {
         name: url.to_owned(),
         transport: connect(Endpoint { url, tls: &written.tls_config }).map_err(|why| why.to_string())?,
         filter_verb: verb(&written.filter_verb),
@@ -183,5 +188,5 @@ fn extender(written: &ExtenderConfig, connect: Connect<'_>) -> Result<Extender, 
         managed_resources: written.managed_resources.iter().map(|one| one.name.clone()).collect(),
         ignorable: written.ignorable,
         timeout,
-    })
+    }))
 }

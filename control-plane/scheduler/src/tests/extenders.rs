@@ -124,7 +124,8 @@ async fn a_negative_score_is_a_penalty() {
 
 #[test]
 fn ignorable_extenders_are_called_last() {
-    let extenders = json!([{"urlPrefix": "http://a", "ignorable": true}, {"urlPrefix": "http://b"}]);
+    let extenders = json!([{"urlPrefix": "http://a", "filterVerb": "f", "ignorable": true},
+        {"urlPrefix": "http://b", "filterVerb": "f"}]);
     let file = json!({"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "extenders": extenders});
     let transport = Arc::new(FakeExtender::default());
     let options =
@@ -177,4 +178,13 @@ async fn a_filter_is_offered_the_nominated_node_first_and_returns_one_list() {
         let passed: Vec<&str> = NODES.into_iter().filter(|name| verdict.refusal(name).is_none()).collect();
         assert_eq!(passed, expect, "{verb} {caches_nodes} {nominated:?}");
     }
+}
+
+#[test]
+fn an_extender_without_verbs_needs_no_url() {
+    let extenders = json!([{"managedResources": [{"name": "a.io/b", "ignoredByScheduler": true}]}]);
+    let file = json!({"apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "extenders": extenders});
+    let options =
+        configuration::read(&file.to_string(), crate::Registry::default(), &|_| Err("no URL".into()));
+    assert_eq!(options.unwrap().profiles[0].fit.ignored, ["a.io/b"]);
 }
