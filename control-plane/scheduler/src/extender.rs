@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use client::{Client, PluginError, error::chain, refs};
 use k8s_openapi::api::core::v1::{Node, Pod as KubePod};
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tracing::warn;
 
@@ -21,6 +22,43 @@ use crate::{framework::SCORE_MAX, pod::Pod};
 const EXTENDER_SCORE_MAX: i64 = 10;
 /// Largest magnitude of a score that is used unchanged. The weighted sums must not overflow.
 const SCORE_LIMIT: i64 = u16::MAX as i64;
+
+/// The expected JSON type of a response or one of its parts. Null matches every type.
+enum Shape {
+    Text,
+    Integer,
+    List(&'static Self),
+    Map(&'static Self),
+    /// An object, with the fields that are checked.
+    Object(&'static [(&'static str, Self)]),
+}
+
+const NODE: Shape = Shape::Object(&[("metadata", Shape::Object(&[("name", Shape::Text)]))]);
+const FILTER_RESULT: Shape = Shape::Object(&[
+    ("Nodes", Shape::Object(&[("items", Shape::List(&NODE))])),
+    ("NodeNames", Shape::List(&Shape::Text)),
+    ("FailedNodes", Shape::Map(&Shape::Text)),
+    ("FailedAndUnresolvableNodes", Shape::Map(&Shape::Text)),
+    ("Error", Shape::Text),
+]);
+const PRIORITIES: Shape = Shape::List(&Shape::Object(&[("Host", Shape::Text), ("Score", Shape::Integer)]));
+const BINDING_RESULT: Shape = Shape::Object(&[("Error", Shape::Text)]);
+
+impl Shape {
+    fn matches(&self, value: &Value) -> bool {
+        match (self, value) {
+            (_, Value::Null) => true,
+            (Self::Text, _) => value.is_string(),
+            (Self::Integer, _) => value.is_i64(),
+            (Self::List(item), Value::Array(all)) => all.iter().all(|one| item.matches(one)),
+            (Self::Map(item), Value::Object(all)) => all.values().all(|one| item.matches(one)),
+            (Self::Object(fields), Value::Object(_)) => {
+                fields.iter().all(|(name, shape)| shape.matches(field(value, name)))
+            }
+            (Self::List(_) | Self::Map(_) | Self::Object(_), _) => false,
+        }
+    }
+}
 
 /// The HTTP transport to one extender.
 #[async_trait]
@@ -116,7 +154,7 @@ impl ExtenderCall {
         for extender in &extenders {
             let Some(verb) = extender.prioritize_verb.as_ref().filter(|_| nodes.len() > 1) else { continue };
             // Ignore scoring errors, since all remaining nodes are feasible.
-            let response = extender.call(verb, extender.arguments(&pod, &nodes)).await;
+            let response = extender.call(verb, extender.arguments(&pod, &nodes), &PRIORITIES).await;
             let response =
                 response.inspect_err(|why| warn!(why, "extender failed to score nodes")).unwrap_or_default();
             for one in response.as_array().into_iter().flatten() {
@@ -151,7 +189,7 @@ impl Extender {
     pub(crate) async fn bind(&self, pod: &Pod, node: &str) -> Result<(), String> {
         let arguments =
             json!({"PodName": pod.name, "PodNamespace": pod.namespace, "PodUID": pod.uid, "Node": node});
-        self.call(self.bind_verb.as_deref().unwrap_or_default(), arguments).await.map(drop)
+        self.call(self.bind_verb.as_deref().unwrap_or_default(), arguments, &BINDING_RESULT).await.map(drop)
     }
 
     fn arguments(&self, pod: &KubePod, nodes: &[Arc<Node>]) -> Value {
@@ -163,13 +201,16 @@ impl Extender {
         }
     }
 
-    async fn call(&self, verb: &str, arguments: Value) -> Result<Value, String> {
+    async fn call(&self, verb: &str, arguments: Value, shape: &Shape) -> Result<Value, String> {
         let failed =
             |why: &dyn fmt::Display| format!("failed {verb} with extender at URL {}: {why}", self.name);
         let sent = self.transport.post(verb, Bytes::from(arguments.to_string()));
         let response = tokio::time::timeout(self.timeout, sent).await.map_err(|why| failed(&why))?;
-        let response: Value =
-            api::json::from_slice(&response.map_err(|why| failed(&why))?).map_err(|why| failed(&why))?;
+        let response = first_value(&response.map_err(|why| failed(&why))?).map_err(|why| failed(&why))?;
+        // Reading such a value as absent could turn an error into a success.
+        if !shape.matches(&response) {
+            return Err(failed(&"the response has a value of the wrong type"));
+        }
         match field(&response, "Error").as_str() {
             None | Some("") => Ok(response),
             Some(why) => Err(failed(&why)),
@@ -186,7 +227,7 @@ async fn filter(
 ) -> Result<(), String> {
     for extender in extenders {
         let Some(verb) = extender.filter_verb.as_ref().filter(|_| !nodes.is_empty()) else { continue };
-        match extender.call(verb, extender.arguments(pod, nodes)).await {
+        match extender.call(verb, extender.arguments(pod, nodes), &FILTER_RESULT).await {
             Ok(response) => {
                 let passed = feasible_nodes(&response, extender.node_cache_capable);
                 nodes.retain(|node| passed.contains(refs::name(&**node)));
@@ -202,6 +243,13 @@ async fn filter(
         }
     }
     Ok(())
+}
+
+/// Parses the first JSON value of a response. Like kube-scheduler, ignores any text after it.
+fn first_value(body: &[u8]) -> serde_json::Result<Value> {
+    let mut values = serde_json::Deserializer::from_slice(body).into_iter::<IgnoredAny>();
+    values.next().transpose()?;
+    api::json::from_slice(&body[..values.byte_offset()])
 }
 
 /// Looks up a field case-insensitively, as Go does. Extenders rely on this.

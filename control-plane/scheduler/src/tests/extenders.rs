@@ -14,7 +14,8 @@ use crate::{
     pod::Pod,
 };
 
-/// An extender that rejects the node `n`, prefers `best`, and records bind requests.
+/// An extender that rejects the node `n`, prefers `best`, and records bind requests. A verb that is JSON
+/// text is returned as the response.
 #[derive(Debug, Default)]
 struct FakeExtender {
     bound: Mutex<Vec<Value>>,
@@ -45,6 +46,7 @@ impl Transport for FakeExtender {
                 self.bound.lock().unwrap().push(request);
                 json!({"Error": ""})
             }
+            text if text.starts_with(['{', '[']) => return Ok(text.to_owned().into()),
             _ => return Err("code 404".into()),
         };
         Ok(response.to_string().into())
@@ -187,4 +189,18 @@ fn an_extender_without_verbs_needs_no_url() {
     let options =
         configuration::read(&file.to_string(), crate::Registry::default(), &|_| Err("no URL".into()));
     assert_eq!(options.unwrap().profiles[0].fit.ignored, ["a.io/b"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_response_is_its_first_value_and_must_have_the_right_types() {
+    for (verb, response, reason, part) in [
+        ("bindVerb", r#"{"Error": {}}"#, "FailedScheduling", "wrong type"),
+        ("bindVerb", "[]", "FailedScheduling", "wrong type"),
+        ("filterVerb", r#"{"FailedNodes": {"n": 1}}"#, "FailedScheduling", "wrong type"),
+        ("bindVerb", r#"{"Error": null} done"#, "Scheduled", "ns/p"),
+    ] {
+        let (api, _) = start(json!({verb: response})).await;
+        api.pod("p", json!({})).await;
+        api.event(reason, part).await;
+    }
 }
