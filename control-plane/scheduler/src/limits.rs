@@ -42,6 +42,10 @@ pub const POD_PATTERNS_COST_MAX: usize = 32 << 20;
 pub const SELECTORS_MAX: usize = 64;
 /// Backoff for failed claim writes. The pod's devices stay reserved in the meantime.
 pub const CLAIM_RETRY: retry::Policy = retry::REQUEST.up_to(Duration::from_millis(500));
+/// Backoff for a write that failed for a transient reason.
+pub(crate) const WRITE_RETRY: retry::Policy = retry::BRIEF;
+/// Attempts at such a write, as in kube-scheduler.
+pub(crate) const WRITE_TRIES_MAX: u32 = 4;
 /// Shortest interval between checks of the cached claims that a pod waits for.
 pub const CLAIM_POLL_MIN: Duration = Duration::from_millis(10);
 /// Longest interval between those checks. kube-scheduler always uses this interval.

@@ -9,7 +9,8 @@ use std::{
 use client::volumes;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    Affinity, Pod as KubePod, PodResourceClaim, PodSpec, Toleration, TopologySpreadConstraint, Volume,
+    Affinity, Pod as KubePod, PodCondition, PodResourceClaim, PodSpec, Toleration, TopologySpreadConstraint,
+    Volume,
 };
 
 use crate::{
@@ -161,6 +162,8 @@ pub struct Pod {
     pub succeeded: bool,
     /// Whether the pod is terminating because the scheduler preempted it.
     pub preempted: bool,
+    /// The `DisruptionTarget` condition, if it is true.
+    pub(crate) disruption: Option<Box<PodCondition>>,
     /// Whether the pod may preempt lower-priority pods.
     pub may_preempt: bool,
     /// `status.startTime`.
@@ -206,13 +209,16 @@ impl Pod {
         let namespace = meta.namespace.clone().unwrap_or_default();
         let terminating = meta.deletion_timestamp.is_some();
         let status = pod.status.as_ref();
+        let mut conditions = status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let disruption = conditions.find(|one| one.type_ == "DisruptionTarget" && one.status == "True");
         Some(Self {
             name: meta.name.clone()?,
             uid: meta.uid.clone().unwrap_or_default(),
             node: spec.node_name.clone().unwrap_or_default(),
             priority: spec.priority.unwrap_or(0),
             terminating,
-            preempted: terminating && is_preempted(pod),
+            preempted: terminating && disruption.is_some_and(|one| one.reason.as_deref() == Some(PREEMPTED)),
+            disruption: disruption.cloned().map(Box::new),
             may_preempt: spec.preemption_policy.as_deref() != Some("Never"),
             started: status.and_then(|status| status.start_time.as_ref()).map(|time| time.0),
             nominated: status.and_then(|status| status.nominated_node_name.clone()).unwrap_or_default(),
@@ -249,16 +255,6 @@ impl Pod {
     pub fn key(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
     }
-}
-
-/// Whether the pod has the `DisruptionTarget` condition that the scheduler sets on victims.
-fn is_preempted(pod: &KubePod) -> bool {
-    let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.into_iter().any(|condition| {
-        condition.type_ == "DisruptionTarget"
-            && condition.status == "True"
-            && condition.reason.as_deref() == Some(PREEMPTED)
-    })
 }
 
 fn claims(pod: &KubePod, spec: &PodSpec) -> Vec<Claim> {

@@ -17,7 +17,12 @@ use serde_json::{Value, json};
 use tasks::TaskSet;
 use tracing::warn;
 
-use crate::{cached_pod::CachedPod, pod::Pod, profile::Profile};
+use crate::{
+    cached_pod::CachedPod,
+    limits::{WRITE_RETRY, WRITE_TRIES_MAX},
+    pod::Pod,
+    profile::Profile,
+};
 
 /// Maximum concurrent status updates. Further ones are queued.
 const REPORTS_MAX: usize = 64;
@@ -147,7 +152,7 @@ async fn write(client: &Client, mut known: Arc<CachedPod>, report: &Report) -> R
         let patch =
             json!({"metadata": {"resourceVersion": known.metadata.resource_version}, "status": status});
         let (namespace, name) = (&known.pod.namespace, &known.pod.name);
-        match client.namespaced::<KubePod>(namespace).patch_status(name, PatchType::Strategic, &patch).await {
+        match patch_status(client, &known.pod, &patch).await {
             Err(error) if error.is_conflict() => {
                 let Ok(newer) = CachedPod::try_from(client.namespaced::<KubePod>(namespace).get(name).await?)
                 else {
@@ -155,10 +160,24 @@ async fn write(client: &Client, mut known: Arc<CachedPod>, report: &Report) -> R
                 };
                 known = Arc::new(newer);
             }
-            outcome => return outcome.map(drop),
+            outcome => return outcome,
         }
     }
     Ok(())
+}
+
+/// Applies a strategic merge patch to a pod's status. Retries briefly after a server error, because the next
+/// scheduling attempt may be minutes away.
+pub(crate) async fn patch_status(client: &Client, pod: &Pod, patch: &Value) -> Result<(), Error> {
+    let (pods, mut backoff) = (client.namespaced::<KubePod>(&pod.namespace), WRITE_RETRY.backoff());
+    loop {
+        match pods.patch_status(&pod.name, PatchType::Strategic, patch).await {
+            Err(error) if error.is_outcome_unknown() && backoff.failures() + 1 < WRITE_TRIES_MAX => {
+                backoff.wait().await;
+            }
+            outcome => return outcome.map(drop),
+        }
+    }
 }
 
 /// Returns the status patch for a report, or `None` if it is already applied or outdated.

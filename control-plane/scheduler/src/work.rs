@@ -178,7 +178,8 @@ impl Work {
     /// Handles the results of deleting preemption victims.
     pub(crate) fn on_evicted(&mut self, evicted: Evicted) {
         self.evicting -= 1;
-        let Evicted { preemptor, node, victims } = evicted;
+        let Evicted { preemptor, node, victims, spared } = evicted;
+        spared.iter().for_each(|victim| self.cluster.unmark_victim(&victim.uid));
         for (victim, outcome) in victims {
             match outcome {
                 Ok(()) => self.report_preempted(&victim, &preemptor, &node),

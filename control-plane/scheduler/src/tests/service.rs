@@ -152,6 +152,29 @@ async fn a_victim_that_is_gone_is_not_reported_as_preempted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn eviction_outlasts_server_errors_keeps_the_transition_time_and_stops_at_a_failure() {
+    for (failures, deleted) in [(3, 2), (4, 0)] {
+        let api = Api::start().await;
+        let (pods, mut victims) = (api.client.namespaced::<Pod>("ns"), Vec::new());
+        let since = "2020-01-01T00:00:00Z";
+        let condition = json!({"type": "DisruptionTarget", "status": "True", "lastTransitionTime": since});
+        for name in ["a", "b"] {
+            api.pod(name, json!({"nodeName": "n"})).await;
+            let pod = pods.merge_status(name, &json!({"status": {"conditions": [condition]}})).await.unwrap();
+            victims.push(Arc::new(crate::pod::Pod::read(&pod).unwrap()));
+        }
+        api.objects.fail_writes(failures, api::Status::internal("down"));
+        let preemptor = super::pod("high", json!({}));
+        let eviction = crate::evict::Eviction { preemptor, node: "n".to_owned(), victims };
+        let evicted = crate::evict::evict(api.client.clone(), eviction).await;
+        assert_eq!(evicted.spared.len(), usize::from(deleted == 0));
+        let all = pods.list().await.unwrap();
+        assert_eq!(all.iter().filter(|pod| client::refs::is_terminating(*pod)).count(), deleted);
+        assert_eq!(json!(all[0])["status"]["conditions"][0]["lastTransitionTime"], since);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_pod_is_bound_after_its_claim() {
     let api = Api::start().await;
     let spec = json!({"volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]});
