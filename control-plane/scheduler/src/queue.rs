@@ -77,6 +77,8 @@ pub struct Queue {
     waiting: HashMap<Uid, QueuedPod>,
     /// Highest priority first, then oldest.
     active: BTreeMap<(i64, u64), Uid>,
+    /// The `order` of each pod that has scheduling gates.
+    gated: HashMap<Uid, u64>,
     next: u64,
     backoff: Policy,
     /// The earliest time at which a waiting pod could become active. Until then, `tick` skips scanning the
@@ -87,7 +89,14 @@ pub struct Queue {
 impl Queue {
     /// An empty queue.
     pub fn new(backoff: Policy) -> Self {
-        Self { waiting: HashMap::new(), active: BTreeMap::new(), next: 0, backoff, due: None }
+        Self {
+            waiting: HashMap::new(),
+            active: BTreeMap::new(),
+            gated: HashMap::new(),
+            next: 0,
+            backoff,
+            due: None,
+        }
     }
 
     /// Adds or updates a pod. A parked pod is activated, since the update may make it schedulable. Other
@@ -102,7 +111,7 @@ impl Queue {
             }
             None => {
                 self.next += 1;
-                let (place, order) = (SubQueue::Taken, self.next);
+                let (place, order) = (SubQueue::Taken, self.gated.remove(uid).unwrap_or(self.next));
                 self.waiting.insert(
                     uid.to_owned(),
                     QueuedPod {
@@ -120,8 +129,20 @@ impl Queue {
         }
     }
 
+    /// Records a pod that has scheduling gates. When it is [added](Self::add), it goes ahead of later pods.
+    pub fn gate(&mut self, uid: &str) {
+        self.next += 1;
+        self.gated.entry(uid.to_owned()).or_insert(self.next);
+    }
+
+    /// Returns the number of pods that have scheduling gates.
+    pub fn gated(&self) -> usize {
+        self.gated.len()
+    }
+
     /// Removes a pod that no longer needs scheduling.
     pub fn remove(&mut self, uid: &str) {
+        self.gated.remove(uid);
         if let Some(QueuedPod { place: SubQueue::Active { rank }, .. }) = self.waiting.remove(uid) {
             self.active.remove(&rank);
         }

@@ -403,3 +403,19 @@ async fn the_pods_of_a_deleted_node_no_longer_repel_others() {
     api.client.all::<Node>().delete_with("old", &client::DeleteParams::default()).await.unwrap();
     assert_eq!(api.all_bound().await, ["first", "second"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_gated_pod_keeps_its_place_in_the_queue() {
+    let api = Api::start().await;
+    for name in ["older", "newer"] {
+        api.pod(name, json!({"schedulingGates": [{"name": "g"}]})).await;
+        assert!(api.all_bound().await.is_empty());
+    }
+    let open = |name: &str| {
+        let target = api::objects::Target::new(client::typed::resource_of::<Pod>(), "ns", name);
+        let patch = json!({"spec": {"schedulingGates": null}}).to_string();
+        api::objects::Write::Patch(target, api::objects::PatchType::Merge, patch.into())
+    };
+    api.client.objects().batch(vec![open("newer"), open("older")], api.client.write_options()).await.unwrap();
+    assert_eq!(api.all_bound().await, ["older"]);
+}

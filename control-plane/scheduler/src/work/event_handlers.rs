@@ -200,6 +200,8 @@ impl Work {
         self.gangs.put(&pod, membership.flatten());
         if !pod.node.is_empty() {
             self.is_placed(&pod);
+        } else if self.is_ours(&pod) && pod.gated {
+            self.queue.gate(&pod.uid);
         } else if self.is_ours(&pod) {
             if let Some(pod) = self.with_object(key, Arc::unwrap_or_clone(pod)) {
                 self.enqueue_pending(pod);
@@ -287,7 +289,7 @@ impl Work {
     }
 
     fn is_ours(&self, pod: &Pod) -> bool {
-        self.schedulers.contains_key(&pod.scheduler) && !pod.terminating && !pod.finished && !pod.gated
+        self.schedulers.contains_key(&pod.scheduler) && !pod.terminating && !pod.finished
     }
 
     fn forget(&mut self, uid: &str) {

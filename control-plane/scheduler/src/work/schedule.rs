@@ -59,7 +59,7 @@ impl Work {
                 }
             }
         }
-        self.metrics.pending.set(i64::try_from(self.waiting.len()).unwrap_or(i64::MAX));
+        self.metrics.pending.set(i64::try_from(self.waiting.len() + self.queue.gated()).unwrap_or(i64::MAX));
         round
     }
 
