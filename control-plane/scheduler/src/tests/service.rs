@@ -419,3 +419,14 @@ async fn a_gated_pod_keeps_its_place_in_the_queue() {
     api.client.objects().batch(vec![open("newer"), open("older")], api.client.write_options()).await.unwrap();
     assert_eq!(api.all_bound().await, ["older"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pending_pod_that_terminates_is_reported_as_skipped() {
+    let api = Api::start().await;
+    let spec = json!({"containers": [], "nodeSelector": {"missing": "label"}});
+    let metadata = json!({"name": "p", "namespace": "ns", "finalizers": ["example.com/hold"]});
+    api.create::<Pod>(json!({"metadata": metadata, "spec": spec})).await;
+    assert!(api.all_bound().await.is_empty());
+    api.client.namespaced::<Pod>("ns").delete("p").await.unwrap();
+    api.event("FailedScheduling", "skip schedule deleting pod: ns/p").await;
+}

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use client::{Informer, ObjectKey, informer::Cached, isolation::isolated};
+use client::{Informer, ObjectKey, events::EventType, informer::Cached, isolation::isolated};
 use k8s_openapi::{api::core::v1::Pod as KubePod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use tokio::time::Instant;
 
@@ -207,6 +207,10 @@ impl Work {
                 self.enqueue_pending(pod);
             }
         } else {
+            if pod.terminating && self.waiting.contains_key(&pod.uid) && !self.cluster.is_placed(&pod.uid) {
+                let message = format!("skip schedule deleting pod: {}", pod.key());
+                self.reporter.event(&pod, EventType::Warning, "FailedScheduling", "Scheduling", message);
+            }
             self.stop_waiting(&pod.uid);
             // An assumed pod that is being deleted can no longer be bound.
             self.release(&pod.uid);
