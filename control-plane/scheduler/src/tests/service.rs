@@ -430,3 +430,19 @@ async fn a_pending_pod_that_terminates_is_reported_as_skipped() {
     api.client.namespaced::<Pod>("ns").delete("p").await.unwrap();
     api.event("FailedScheduling", "skip schedule deleting pod: ns/p").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_nomination_takes_effect_when_its_node_registers() {
+    let api = Api::start().await;
+    for name in ["older", "nominee"] {
+        api.pod(name, json!({"nodeSelector": {"new": "yes"}})).await;
+        assert!(api.all_bound().await.is_empty());
+    }
+    let nomination = json!({"status": {"nominatedNodeName": "m"}});
+    api.client.namespaced::<Pod>("ns").merge_status("nominee", &nomination).await.unwrap();
+    assert!(api.all_bound().await.is_empty());
+    api.create::<Node>(json!({"metadata": {"name": "m", "labels": {"new": "yes"}},
+        "status": {"allocatable": {"cpu": "1", "pods": "10"}}}))
+        .await;
+    assert_eq!(api.all_bound().await, ["nominee"]);
+}

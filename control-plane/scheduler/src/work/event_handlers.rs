@@ -51,7 +51,11 @@ impl Work {
         self.requeue_rejected_by_extenders();
         let needs_requeue = match self.caches.nodes.get(key) {
             Some(node) => {
+                let is_new = self.cluster.slot_of(&key.name).is_none();
                 let may_fit = self.cluster.put_node(&node);
+                if is_new {
+                    self.nominate_to(&key.name);
+                }
                 if self.pending_pods.is_some()
                     && let Some(slot) = self.cluster.slot_of(&key.name)
                 {
@@ -72,6 +76,16 @@ impl Work {
         if needs_requeue {
             self.queue.requeue(Instant::now());
             self.offer_capacity(&key.name);
+        }
+    }
+
+    /// Nominates the pending pods that named a node before it registered.
+    fn nominate_to(&mut self, node: &str) {
+        let Some(slot) = self.cluster.slot_of(node) else { return };
+        for pod in self.waiting.values().filter(|pod| pod.nominated == node) {
+            if !self.cluster.is_placed(&pod.uid) && self.cluster.nomination(&pod.uid).is_none() {
+                self.cluster.nominate(pod, slot);
+            }
         }
     }
 
