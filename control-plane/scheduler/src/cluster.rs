@@ -200,6 +200,11 @@ impl Cluster {
         self.placed.get(uid).and_then(|slot| self.nodes[*slot].pods.get(uid)).map(|pod| &**pod)
     }
 
+    /// Returns the node of a bound or assumed pod.
+    pub(crate) fn slot_of_pod(&self, uid: &str) -> Option<Slot> {
+        self.placed.get(uid).copied()
+    }
+
     fn slot(&mut self, name: &str) -> Slot {
         if let Some(slot) = self.slots.get(name) {
             return *slot;

@@ -40,6 +40,8 @@ pub struct Unschedulable {
     pub reasons: BTreeMap<String, usize>,
     /// Nodes on which preemption might help.
     pub resolvable_nodes: Vec<Slot>,
+    /// Whether the filters that read only one node rejected all nodes.
+    pub(crate) is_local: bool,
     /// A ResourceClaim that the pod should release, because its allocation rules out a node.
     pub stranded: Option<ObjectKey>,
     /// The error that aborted the scheduling cycle, if any.
@@ -316,6 +318,7 @@ impl Scheduler {
         let mut global = self.prepare(pod, cluster);
         let mut slots: Vec<Slot> = Vec::with_capacity(candidates.len());
         slots.extend(candidates.clone().filter(|slot| class.fits[*slot]));
+        refused.is_local = slots.is_empty();
         // Rejection reasons are aggregated only if no feasible node remains.
         let mut refusals: Vec<(Slot, Reason)> = Vec::new();
         if !global.is_empty() {
@@ -381,15 +384,19 @@ impl Scheduler {
 
     /// Whether the pod passes the filters that depend only on the node itself.
     pub(crate) fn fits_locally(&self, pod: &Requirements, node: &Node) -> bool {
+        self.local_refusals(pod, node).is_empty()
+    }
+
+    /// Runs the filters that depend only on the node itself.
+    pub(crate) fn local_refusals(&self, pod: &Requirements, node: &Node) -> Vec<Reason> {
         let mut reasons = Vec::new();
         filter_locally(&self.locals, pod, node, &mut reasons);
-        reasons.is_empty()
+        reasons
     }
 
     /// Filters a node in its simulated state, bypassing the result cache.
     pub(crate) fn refusals(&self, trial: &Trial<'_>) -> Vec<Reason> {
-        let mut reasons = Vec::new();
-        filter_locally(&self.locals, &trial.incoming.requirements, trial.node(), &mut reasons);
+        let reasons = self.local_refusals(&trial.incoming.requirements, trial.node());
         if reasons.is_empty() { trial.refusal().into_iter().collect() } else { reasons }
     }
 

@@ -242,7 +242,7 @@ impl Queue {
     }
 
     /// Like [`Self::requeue`], but only for the pods whose UID matches the predicate.
-    pub fn requeue_matching(&mut self, now: Instant, should_requeue: impl Fn(&str) -> bool) {
+    pub fn requeue_matching(&mut self, now: Instant, mut should_requeue: impl FnMut(&str) -> bool) {
         for (uid, waiting) in &mut self.waiting {
             match waiting.place {
                 SubQueue::Parked { since } if should_requeue(uid) => {
@@ -251,7 +251,7 @@ impl Queue {
                     };
                     self.due = earlier(self.due, waiting.place.due());
                 }
-                SubQueue::Taken => waiting.needs_requeue |= should_requeue(uid),
+                SubQueue::Taken => waiting.needs_requeue = waiting.needs_requeue || should_requeue(uid),
                 SubQueue::Parked { .. } | SubQueue::Active { .. } | SubQueue::BackingOff { .. } => {}
             }
         }

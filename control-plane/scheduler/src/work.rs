@@ -15,6 +15,7 @@ use client::{
     Client, Context, Informer, Informers, ObjectKey,
     events::EventType,
     informer::{Changes, Selection},
+    isolation::isolated,
 };
 use k8s_openapi::api::core::v1::Pod as KubePod;
 use tokio::{sync::Semaphore, time::Instant};
@@ -58,6 +59,9 @@ pub(crate) struct Work {
     /// The UIDs of the pods that extenders rejected in their last cycle. An extender may depend on anything,
     /// so every change requeues these pods.
     rejected_by_extenders: HashSet<String>,
+    /// The reasons of each pod whose last cycle had only node-local rejections, by
+    /// UID. Only a change of a node or its pods can help such a pod, and only on that node.
+    rejected_locally: HashMap<String, Vec<String>>,
     /// The latest state of each pending pod, by UID.
     waiting: HashMap<String, Pod>,
     /// Maps pod keys to UIDs, because a deletion event carries only the key.
@@ -115,6 +119,7 @@ impl Work {
             attempt: None,
             extender_state: ExtenderState::No,
             rejected_by_extenders: HashSet::new(),
+            rejected_locally: HashMap::new(),
             waiting: HashMap::new(),
             uids: HashMap::new(),
             pre_binds: HashMap::new(),
@@ -295,7 +300,27 @@ impl Work {
         };
         let should_requeue =
             |pod: &Pod| pod.requirements.depends_on_other_nodes() || pod.object.is_some() || must_spread(pod);
-        self.queue.requeue_matching(Instant::now(), |uid| self.waiting.get(uid).is_some_and(should_requeue));
+        self.queue.requeue_matching(Instant::now(), |uid| {
+            self.waiting.get(uid).is_some_and(should_requeue) && !self.rejected_locally.contains_key(uid)
+        });
+    }
+
+    /// Requeues the unschedulable pods after a node changed or gained capacity. Skips those that the node still
+    /// rejects for a known reason that preemption cannot resolve.
+    fn requeue_for(&mut self, slot: Slot) {
+        let node = &self.cluster.nodes[slot];
+        // The pods of a workload share their requirements.
+        let mut results = HashMap::new();
+        self.queue.requeue_matching(Instant::now(), |uid| {
+            let Some(known) = self.rejected_locally.get(uid) else { return true };
+            let Some(pod) = self.waiting.get(uid).filter(|_| node.known) else { return false };
+            let filter = || self.schedulers[&pod.scheduler].local_refusals(&pod.requirements, node);
+            let reasons = results
+                .entry((Arc::as_ptr(&pod.requirements), &pod.scheduler))
+                .or_insert_with(|| isolated("running a Filter plugin", filter).unwrap_or_default());
+            reasons.iter().all(|reason| reason.is_resolvable)
+                || reasons.iter().any(|reason| known.iter().all(|text| *text != reason.text))
+        });
     }
 
     /// Sets or clears a pending pod's nominated node, and requeues the pods that a previous nomination may
@@ -314,8 +339,9 @@ impl Work {
     /// Releases a pod's resources on its node.
     fn release(&mut self, uid: &str) {
         let preemptors = self.cluster.waiting_only_for(uid);
-        if self.cluster.displace(uid) {
-            self.queue.requeue(Instant::now());
+        if let Some(slot) = self.cluster.slot_of_pod(uid) {
+            self.cluster.displace(uid);
+            self.requeue_for(slot);
         }
         // The last victim is gone, so let the preemptors skip their backoff.
         preemptors.iter().for_each(|uid| self.queue.end_wait(uid));

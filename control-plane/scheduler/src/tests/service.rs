@@ -446,3 +446,20 @@ async fn a_nomination_takes_effect_when_its_node_registers() {
         .await;
     assert_eq!(api.all_bound().await, ["nominee"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_is_not_retried_for_changes_that_cannot_help_it() {
+    let api = Api::start().await;
+    let (pods, nodes) = (api.client.namespaced::<Pod>("ns"), api.client.all::<Node>());
+    api.pod("other", json!({"nodeName": "n"})).await;
+    api.pod("picky", json!({"nodeSelector": {"disk": "fast"}})).await;
+    api.all_bound().await;
+    // Any further attempt would restore the condition.
+    pods.merge_status("picky", &json!({"status": {"conditions": null}})).await.unwrap();
+    pods.merge_status("other", &json!({"status": {"phase": "Succeeded"}})).await.unwrap();
+    nodes.merge("n", &json!({"metadata": {"labels": {"disk": "slow"}}})).await.unwrap();
+    api.all_bound().await;
+    assert_eq!(api.get_pod("picky").await.status.unwrap_or_default().conditions, None);
+    nodes.merge("n", &json!({"metadata": {"labels": {"disk": "fast"}}})).await.unwrap();
+    assert_eq!(api.all_bound().await, ["other", "picky"]);
+}

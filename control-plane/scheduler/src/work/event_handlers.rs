@@ -8,7 +8,6 @@ use std::{
 
 use client::{Informer, ObjectKey, events::EventType, informer::Cached, isolation::isolated};
 use k8s_openapi::{api::core::v1::Pod as KubePod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
-use tokio::time::Instant;
 
 use super::Work;
 use crate::{
@@ -73,8 +72,8 @@ impl Work {
                 false
             }
         };
-        if needs_requeue {
-            self.queue.requeue(Instant::now());
+        if needs_requeue && let Some(slot) = self.cluster.slot_of(&key.name) {
+            self.requeue_for(slot);
             self.offer_capacity(&key.name);
         }
     }
@@ -257,9 +256,11 @@ impl Work {
         let before = self.cluster.placed(&pod.uid).map(|known| Arc::clone(&known.requirements));
         self.cluster.place_shared(pod, &pod.node);
         let (before, now) = (before.as_deref(), &pod.requirements);
-        if before.is_some_and(|before| before.requests.exceeds(&now.requests)) {
+        if before.is_some_and(|before| before.requests.exceeds(&now.requests))
+            && let Some(slot) = self.cluster.slot_of_pod(&pod.uid)
+        {
             // The pod was resized down, which frees resources for pending pods.
-            self.queue.requeue(Instant::now());
+            self.requeue_for(slot);
             self.offer_capacity(&pod.node);
         } else if before
             .is_none_or(|before| before.labels != now.labels || before.terminating != now.terminating)
@@ -318,6 +319,7 @@ impl Work {
 
     fn stop_waiting(&mut self, uid: &str) {
         self.rejected_by_extenders.remove(uid);
+        self.rejected_locally.remove(uid);
         self.queue.remove(uid);
         if let Some(pod) = self.waiting.remove(uid) {
             self.set_nomination(&pod, None);

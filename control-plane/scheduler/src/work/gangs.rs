@@ -63,7 +63,10 @@ impl Work {
         }
         let waiting = self.gangs.members(&group).filter(|member| !has_node(member));
         let members: Vec<String> = waiting.map(|(uid, _)| uid.clone()).collect();
-        members.iter().for_each(|uid| self.queue.take(uid));
+        for uid in &members {
+            self.queue.take(uid);
+            self.rejected_locally.remove(uid);
+        }
         let (untried, refusal) = (
             members.iter().cloned().collect(),
             "its other pods are not handled by this scheduler".to_owned(),

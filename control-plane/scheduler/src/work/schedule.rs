@@ -81,6 +81,7 @@ impl Work {
             return Some((self.next_member(round)?, None));
         }
         let uid = self.queue.pop()?;
+        self.rejected_locally.remove(&uid);
         let Some(pod) = self.waiting.get(&uid).cloned() else {
             self.queue.remove(&uid);
             return None;
@@ -248,6 +249,10 @@ impl Work {
             }
         }
         let nominated = self.cluster.nomination(&pod.uid).map(|slot| self.cluster.nodes[slot].name.clone());
+        // A custom plugin's PostFilter, or a preemption in progress, may depend on more than one node.
+        if refused.is_local && nominated.is_none() && pod.object.is_none() {
+            self.rejected_locally.insert(pod.uid.clone(), refused.reasons.keys().cloned().collect());
+        }
         let reason = if refused.error.is_some() { "SchedulerError" } else { "Unschedulable" };
         self.reporter.unscheduled(pod, reason, &why, &nominated.unwrap_or_default());
     }
