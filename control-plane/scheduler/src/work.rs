@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use api::{Reason, Status};
+use api::Status;
 use client::{
     Client, Context, Informer, Informers, ObjectKey,
     events::EventType,
@@ -260,7 +260,7 @@ impl Work {
                         self.release(&pod.uid);
                         self.queue.retry(&pod.uid, Instant::now());
                     }
-                    if !why.is(Reason::NotFound) && !why.is(Reason::Conflict) {
+                    if self.waiting.contains_key(&pod.uid) && !self.is_confirmed(&pod) {
                         warn!(pod = %pod.key(), %node, %why, "binding was refused");
                         let message = format!("Binding rejected: {}", why.message);
                         self.reporter.unscheduled(&pod, "SchedulerError", &message, "");

@@ -10,12 +10,38 @@ use k8s_openapi::api::{
 use serde_json::{Value, json};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::{Options, Scheduling, bind::AssumedPod, caches::Caches, claims::Claims, storage::Decision};
+use crate::{
+    Options, Scheduling,
+    bind::{AssumedPod, Binder, Binding},
+    caches::Caches,
+    claims::Claims,
+    storage::Decision,
+};
 
 pub(super) struct Api {
     objects: fake::Objects,
     pub(super) client: Client,
     _stop: DropGuard,
+}
+
+#[derive(Clone)]
+struct Rejecting(api::Status);
+
+impl crate::SchedulerPlugin for Rejecting {
+    fn name(&self) -> &'static str {
+        "Rejecting"
+    }
+
+    fn binder(&self, _: &crate::pod::Pod) -> Option<Arc<dyn Binder>> {
+        Some(Arc::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl Binder for Rejecting {
+    async fn bind(&self, _: &Client, bindings: &[Binding<'_>]) -> Vec<Result<(), api::Status>> {
+        vec![Err(self.0.clone()); bindings.len()]
+    }
 }
 
 impl Api {
@@ -35,6 +61,13 @@ impl Api {
             .await;
         tokio::spawn(async move { Scheduling::new(options).run(context).await });
         api
+    }
+
+    /// Starts a scheduler whose bindings all fail with `status`.
+    pub(super) async fn rejecting_bindings(status: api::Status) -> Self {
+        let mut options = Options::default();
+        options.registry.register(Arc::new(Rejecting(status))).unwrap();
+        Self::start_with(options).await
     }
 
     pub(super) async fn create<K: client::Object>(&self, object: Value) -> K {
@@ -462,4 +495,11 @@ async fn a_pod_is_not_retried_for_changes_that_cannot_help_it() {
     assert_eq!(api.get_pod("picky").await.status.unwrap_or_default().conditions, None);
     nodes.merge("n", &json!({"metadata": {"labels": {"disk": "fast"}}})).await.unwrap();
     assert_eq!(api.all_bound().await, ["other", "picky"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_binding_that_is_rejected_with_a_conflict_is_reported() {
+    let api = Api::rejecting_bindings(api::Status::failure(api::Reason::Conflict, "denied")).await;
+    api.pod("p", json!({})).await;
+    api.event("FailedScheduling", "Binding rejected: denied").await;
 }
