@@ -66,6 +66,11 @@ impl AssumedPod {
     }
 }
 
+/// Describes a failed binding for the pod's event and condition.
+pub(crate) fn rejection(why: &Status) -> String {
+    format!("Binding rejected: {}", why.message)
+}
+
 /// Binds each pod through its plugin or extender and returns the results.
 pub(crate) async fn bind(client: Client, all: Vec<AssumedPod>) -> Vec<(AssumedPod, Result<(), Status>)> {
     let mut batches: Vec<(Arc<dyn Binder>, Vec<AssumedPod>)> = Vec::new();

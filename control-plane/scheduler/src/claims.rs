@@ -49,8 +49,9 @@ pub(crate) struct Claims {
     /// Limits the concurrent writes of all pods.
     pub(crate) writes: Arc<Semaphore>,
     pub(crate) timeout: Duration,
-    /// Canceled when the pod is preempted. This ends waits, but not writes, whose outcome must be known.
-    pub(crate) preempted: CancellationToken,
+    /// Canceled when the pod is preempted or cannot be bound. This ends waits, but not writes, whose outcome
+    /// must be known.
+    pub(crate) canceled: CancellationToken,
 }
 
 impl Claims {
@@ -75,7 +76,7 @@ impl Claims {
 
     /// Returns an error if the pod was preempted or deleted.
     pub(crate) fn check_alive(&self, pod: &Pod) -> Result<(), &'static str> {
-        if self.preempted.is_cancelled() {
+        if self.canceled.is_cancelled() {
             return Err(PREEMPTED);
         }
         let known = self.pods.find(&pod.namespace, &pod.name);

@@ -179,8 +179,8 @@ pub struct Pod {
     pub device_claims: Vec<DeviceClaim>,
     /// The containers' extended resource requests. Only set for unscheduled pods.
     pub(crate) shares: Vec<Share>,
-    /// Whether the status names an extended resource claim, which the node will wait for.
-    pub(crate) has_extended_claim: bool,
+    /// The extended resource claim that the status names, which the node will wait for.
+    pub(crate) extended_claim: Option<String>,
     /// The pod's scheduling constraints.
     #[doc(hidden)]
     pub requirements: Arc<Requirements>,
@@ -242,7 +242,7 @@ impl Pod {
             } else {
                 Vec::new()
             },
-            has_extended_claim: status.is_some_and(|status| status.extended_resource_claim_status.is_some()),
+            extended_claim: extended_claim(pod).map(str::to_owned),
             requirements: Arc::new(requirements(pod, spec, &namespace)),
             generation: meta.generation,
             rank: 0,
@@ -255,6 +255,11 @@ impl Pod {
     pub fn key(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
     }
+}
+
+/// Returns the name of the extended resource claim in the pod's status.
+pub(crate) fn extended_claim(pod: &KubePod) -> Option<&str> {
+    Some(&pod.status.as_ref()?.extended_resource_claim_status.as_ref()?.resource_claim_name)
 }
 
 fn claims(pod: &KubePod, spec: &PodSpec) -> Vec<Claim> {

@@ -20,24 +20,32 @@ use crate::{
     claims::{Claims, next_poll},
     devices::{Reservation, allocation},
     limits::{CLAIM_RETRY, CREATED_POLL, RELEASE_TIMEOUT},
-    pod::Pod,
+    pod::{Pod, extended_claim},
 };
 
+/// What happens to a claim when its last consumer is released.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Allocation {
+    Free,
+    /// The claim is left unchanged, because a Binding may still take effect.
+    Keep,
+}
+
 impl Claims {
-    /// Reserves the pod's claims and waits until its devices are ready. On failure, tries to release the
-    /// claims.
-    pub(crate) async fn reserve(&self, placed: &mut AssumedPod) -> Result<(), String> {
-        let AssumedPod { pod, devices, .. } = placed;
+    /// Reserves the pod's claims and waits until its devices are ready.
+    pub(crate) async fn reserve(&self, pod: &Pod, devices: &mut [Reservation]) -> Result<(), String> {
         let outcome = tokio::time::timeout(self.timeout, self.reserve_all(pod, devices)).await;
-        let Err(why) = outcome.unwrap_or_else(|_| Err("device binding timeout".to_owned())) else {
-            return Ok(());
-        };
-        for reservation in devices {
-            if let Some(claim) = self.release(pod, &reservation.key).await {
+        let outcome = outcome.unwrap_or_else(|_| Err("device binding timeout".to_owned()));
+        outcome.map_err(|why| format!("running PreBind plugin \"DynamicResources\": {why}"))
+    }
+
+    /// Tries to release the claims of a pod that was not bound.
+    pub(crate) async fn unreserve(&self, placed: &mut AssumedPod, allocation: Allocation) {
+        for reservation in &mut placed.devices {
+            if let Some(claim) = self.release(&placed.pod, &reservation.key, allocation).await {
                 reservation.latest = Some(claim);
             }
         }
-        Err(format!("running PreBind plugin \"DynamicResources\": {why}"))
     }
 
     async fn reserve_all(&self, pod: &Pod, reservations: &mut [Reservation]) -> Result<(), String> {
@@ -86,6 +94,9 @@ impl Claims {
         match allocation::of(&claim) {
             Some(present) if allocation::is_same(present, &reservation.allocation) => {}
             Some(_) => return Ok(Err(format!("claim {key} got allocated elsewhere in the meantime"))),
+            None if reservation.was_allocated => {
+                return Ok(Err(format!("claim {key} got deallocated elsewhere in the meantime")));
+            }
             None => {
                 if !allocation::is_protected(&claim) {
                     let mut finalizers = claim.metadata.finalizers.clone().unwrap_or_default();
@@ -164,36 +175,64 @@ impl Claims {
         Ok(are_ready)
     }
 
-    /// Removes an unbound pod from a claim's `reservedFor`, and deallocates the claim if no consumers remain.
-    /// Returns the updated claim, or `None` on failure, in which case the pod's next cycle retries.
-    pub(crate) async fn release(&self, pod: &Pod, key: &ObjectKey) -> Option<Arc<ResourceClaim>> {
-        let released = tokio::time::timeout(RELEASE_TIMEOUT, self.leave(pod, key)).await.ok()?;
+    /// Removes an unbound pod from a claim's `reservedFor`. Returns the updated claim, or `None` if it is gone
+    /// or on failure, in which case the pod's next cycle retries.
+    pub(crate) async fn release(
+        &self,
+        pod: &Pod,
+        key: &ObjectKey,
+        last: Allocation,
+    ) -> Option<Arc<ResourceClaim>> {
+        let attempts = async {
+            let mut backoff = CLAIM_RETRY.backoff();
+            loop {
+                match self.leave(pod, key, last).await {
+                    Err(error) if error.is_conflict() => backoff.wait().await,
+                    outcome => return outcome,
+                }
+            }
+        };
+        let released = tokio::time::timeout(RELEASE_TIMEOUT, attempts).await.ok()?;
         released
             .inspect_err(|error| debug!(claim = %key, error = chain(error), "failed to release a claim"))
-            .ok()
+            .ok()?
             .map(Arc::new)
     }
 
-    async fn leave(&self, pod: &Pod, key: &ObjectKey) -> Result<ResourceClaim, Error> {
+    async fn leave(
+        &self,
+        pod: &Pod,
+        key: &ObjectKey,
+        last: Allocation,
+    ) -> Result<Option<ResourceClaim>, Error> {
         let _permit = self.write_permit().await;
-        let claim: ResourceClaim = self.client.namespaced(&key.namespace).get(&key.name).await?;
+        let mut claim = self.client.namespaced::<ResourceClaim>(&key.namespace).get_opt(&key.name).await?;
         // Check that the pod is still unbound, because a binding request that got no response may have
         // succeeded.
-        let known = self
-            .client
-            .namespaced::<KubePod>(&pod.namespace)
-            .get_opt(&pod.name)
-            .await?
-            .filter(|known| refs::uid(known) == pod.uid);
-        if known.is_some_and(|known| known.spec.is_some_and(|spec| spec.node_name.is_some())) {
+        let pods = self.client.namespaced::<KubePod>(&pod.namespace);
+        let known = pods.get_opt(&pod.name).await?.filter(|known| refs::uid(known) == pod.uid);
+        if known.as_ref().and_then(|known| known.spec.as_ref()?.node_name.as_ref()).is_some() {
             return Ok(claim);
         }
-        let others: Vec<_> = allocation::consumers(&claim).iter().filter(|one| one.uid != pod.uid).collect();
-        let mut status = json!({"reservedFor": Some(&others).filter(|all| !all.is_empty())});
-        if others.is_empty() && allocation::is_protected(&claim) {
-            status["allocation"] = Value::Null;
+        if let Some(seen) = &claim {
+            let others: Vec<_> =
+                allocation::consumers(seen).iter().filter(|one| one.uid != pod.uid).collect();
+            if others.is_empty() && last == Allocation::Keep {
+                return Ok(claim);
+            }
+            let mut status = json!({"reservedFor": Some(&others).filter(|all| !all.is_empty())});
+            if others.is_empty() && allocation::is_protected(seen) {
+                status["allocation"] = Value::Null;
+            }
+            claim = Some(self.write_status(seen, status).await?);
         }
-        self.write_status(&claim, status).await
+        // Any node would wait for the claim that the status names, even one whose device plugin has the resource.
+        if let Some(known) = known.filter(|known| extended_claim(known) == Some(key.name.as_str())) {
+            let metadata = json!({"resourceVersion": known.metadata.resource_version});
+            let patch = json!({"metadata": metadata, "status": {"extendedResourceClaimStatus": null}});
+            pods.merge_status(&pod.name, &patch).await?;
+        }
+        Ok(claim)
     }
 
     async fn write_status(&self, seen: &ResourceClaim, status: Value) -> Result<ResourceClaim, Error> {

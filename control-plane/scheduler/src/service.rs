@@ -2,9 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use api::Status;
 use async_trait::async_trait;
 use client::{Context, Identity, ObjectKey, Permissions, Plugin, PluginError, informer::Changes};
 use futures::{StreamExt, future::select_all, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::info;
 
@@ -16,6 +18,7 @@ use crate::{
     extender::{Extender, ExtenderCall},
     profile::Profile,
     registry::Registry,
+    reserve::Allocation,
     work::Work,
 };
 
@@ -132,6 +135,7 @@ impl Plugin for Scheduling {
         // One small future for each pod that waits for its claims. Each such pod holds a place on a node, so
         // the cluster's pod capacity bounds their number. A lower limit would let them block other pods.
         let mut claiming = FuturesUnordered::new();
+        let mut unreserving = FuturesUnordered::new();
         let mut evictions = FuturesUnordered::new();
         let mut releases = FuturesUnordered::new();
         let mut extender_calls = FuturesUnordered::new();
@@ -146,7 +150,7 @@ impl Plugin for Scheduling {
                 extender_calls.extend(round.extender_call.map(ExtenderCall::run));
                 for (pod, key) in round.releases {
                     let writer = work.claims();
-                    releases.push(async move { (writer.release(&pod, &key).await, key) });
+                    releases.push(async move { (writer.release(&pod, &key, Allocation::Free).await, key) });
                 }
                 evictions.extend(round.evictions.into_iter().map(|one| evict::evict(client.clone(), one)));
                 unbound.extend(round.placed);
@@ -166,7 +170,11 @@ impl Plugin for Scheduling {
             tokio::select! {
                 biased;
                 () = context.shutdown.cancelled() => return Ok(()),
-                Some(outcomes) = bindings.next() => work.bound(outcomes),
+                Some(outcomes) = bindings.next() => {
+                    let rejected = work.bound(outcomes).into_iter();
+                    unreserving.extend(rejected.map(|(placed, why)| unreserve(work.claims(), placed, why)));
+                }
+                Some((placed, why)) = unreserving.next() => drop(work.on_claims_bound(placed, Err(why))),
                 Some((placed, outcome)) = claiming.next() => unbound.extend(work.on_claims_bound(placed, outcome)),
                 Some((latest, key)) = releases.next() => work.on_claim_released(&key, latest.as_ref()),
                 Some(verdict) = extender_calls.next() => work.extenders_finished(verdict),
@@ -198,28 +206,54 @@ impl Plugin for Scheduling {
     }
 }
 
-/// Runs the PreBind plugins, then binds volumes, then reserves devices. Plugins run first, so that nothing
-/// has been written if one rejects the pod. Devices come last, because volume binding may take minutes and a
-/// written device allocation persists across a scheduler failover.
+/// Runs the PreBind plugins, then binds volumes and reserves devices. Plugins run first, so that nothing has
+/// been written if one rejects the pod.
 async fn prepare(claims: Claims, mut placed: AssumedPod) -> (AssumedPod, Result<(), String>) {
     if placed.pod.nominated != placed.node {
         claims.nominate(&placed.pod, Some(&placed.node)).await;
     }
     let mut outcome = tokio::select! {
         biased;
-        () = claims.preempted.cancelled() => Err(PREEMPTED.to_owned()),
+        () = claims.canceled.cancelled() => Err(PREEMPTED.to_owned()),
         outcome = placed.reserved.pre_bind(&claims.client) => outcome,
     };
-    if outcome.is_ok() && !placed.claims.is_empty() {
-        outcome = claims.bind(&placed).await;
-    }
+    // A failure cancels only this child, so it is not mistaken for a preemption.
+    let claims = Claims { canceled: claims.canceled.child_token(), ..claims };
     if outcome.is_ok() {
-        outcome = claims.reserve(&mut placed).await;
+        outcome = bind_claims(&claims, &mut placed).await;
     }
     if outcome.is_err() {
         claims.nominate(&placed.pod, None).await;
     }
     (placed, outcome)
+}
+
+/// Waits for volumes and devices concurrently. The first failure ends both waits and releases the devices.
+async fn bind_claims(claims: &Claims, placed: &mut AssumedPod) -> Result<(), String> {
+    let (mut devices, first_error) = (std::mem::take(&mut placed.devices), Mutex::new(None));
+    let finish = |outcome: Result<(), String>| {
+        if let Err(why) = outcome {
+            first_error.lock().get_or_insert(why);
+            claims.canceled.cancel();
+        }
+    };
+    let volumes = async {
+        if !placed.claims.is_empty() {
+            finish(claims.bind(placed).await);
+        }
+    };
+    tokio::join!(volumes, async { finish(claims.reserve(&placed.pod, &mut devices).await) });
+    placed.devices = devices;
+    let Some(why) = first_error.into_inner() else { return Ok(()) };
+    claims.unreserve(placed, Allocation::Free).await;
+    Err(why)
+}
+
+/// Releases the ResourceClaims of a pod whose binding failed.
+async fn unreserve(claims: Claims, mut placed: AssumedPod, why: Status) -> (AssumedPod, String) {
+    let may_have_succeeded = why.code >= 500;
+    claims.unreserve(&mut placed, if may_have_succeeded { Allocation::Keep } else { Allocation::Free }).await;
+    (placed, bind::rejection(&why))
 }
 
 async fn next_if_followed(changes: &mut Option<Changes>) -> BTreeSet<ObjectKey> {

@@ -25,7 +25,7 @@ use tracing::warn;
 use self::{gangs::Attempt, schedule::ExtenderState};
 use crate::{
     Options,
-    bind::AssumedPod,
+    bind::{AssumedPod, rejection},
     caches::Caches,
     claims::{Claims, PREEMPTED},
     cluster::{Cluster, Slot},
@@ -71,7 +71,7 @@ pub(crate) struct Work {
     client: Client,
     /// Enforces [`Options::claiming_max`].
     claim_writes: Arc<Semaphore>,
-    /// The [`Claims::preempted`] token of each pod in PreBind, by UID.
+    /// The [`Claims::canceled`] token of each pod in PreBind, by UID.
     pre_binds: HashMap<String, CancellationToken>,
     /// Number of preemptions in progress.
     evicting: usize,
@@ -149,7 +149,7 @@ impl Work {
             nodes: self.caches.nodes.clone(),
             writes: Arc::clone(&self.claim_writes),
             timeout: self.options.claims_timeout,
-            preempted: CancellationToken::new(),
+            canceled: CancellationToken::new(),
         }
     }
 
@@ -168,7 +168,7 @@ impl Work {
         }
         if placed.has_claims() || !placed.reserved.is_empty() {
             let claims = self.claims();
-            self.pre_binds.insert(placed.pod.uid.clone(), claims.preempted.clone());
+            self.pre_binds.insert(placed.pod.uid.clone(), claims.canceled.clone());
             round.claiming.push((claims, placed));
         } else {
             round.placed.push(placed);
@@ -222,31 +222,26 @@ impl Work {
         let is_preempted = self.pre_binds.remove(&placed.pod.uid).is_some_and(|token| token.is_cancelled());
         let outcome = if is_preempted { Err(PREEMPTED.to_owned()) } else { outcome };
         let Err(why) = outcome else { return Some(placed) };
-        self.metrics.record_attempt(Outcome::Error, placed.begun.elapsed());
-        let pod = &placed.pod;
-        warn!(pod = %pod.key(), node = placed.node, why, "failed to prepare pod for binding");
-        if !self.is_confirmed(pod) {
-            self.release(&pod.uid);
-        }
-        if self.waiting.contains_key(&pod.uid) {
-            self.queue.retry(&pod.uid, Instant::now());
-            self.reporter.unscheduled(pod, "SchedulerError", &why, "");
-        }
+        self.on_failure(&placed, &why);
         None
     }
 
-    /// Handles the results of a batch of bindings.
-    pub(crate) fn bound(&mut self, outcomes: Vec<(AssumedPod, Result<(), Status>)>) {
+    /// Handles the results of a batch of bindings. Returns the rejected pods that hold ResourceClaims. They must
+    /// release them, and are then passed to [`Self::on_claims_bound`].
+    pub(crate) fn bound(
+        &mut self,
+        outcomes: Vec<(AssumedPod, Result<(), Status>)>,
+    ) -> Vec<(AssumedPod, Status)> {
+        let mut rejected = Vec::new();
         if outcomes.iter().any(|(_, outcome)| outcome.is_ok()) {
             // Pending pods with pod affinity may have been waiting for one of the newly bound pods.
             self.requeue_dependent_pods();
         }
-        for (placed, outcome) in outcomes {
-            let AssumedPod { pod, node, reserved, begun, first_tried, .. } = placed;
-            let result = if outcome.is_ok() { Outcome::Scheduled } else { Outcome::Error };
-            self.metrics.record_attempt(result, begun.elapsed());
+        for (mut placed, outcome) in outcomes {
             match outcome {
                 Ok(()) => {
+                    let AssumedPod { pod, node, reserved, begun, first_tried, .. } = placed;
+                    self.metrics.record_attempt(Outcome::Scheduled, begun.elapsed());
                     reserved.post_bind();
                     self.metrics.pod.observe(first_tried.elapsed().as_secs_f64());
                     self.waiting.remove(&pod.uid);
@@ -254,19 +249,30 @@ impl Work {
                     let message = format!("Successfully assigned {} to {node}", pod.key());
                     self.reporter.event(&pod, EventType::Normal, "Scheduled", "Binding", message);
                 }
+                Err(why) if placed.devices.is_empty() => self.on_failure(&placed, &rejection(&why)),
                 Err(why) => {
-                    // Forget the assumed pod, unless the informer already shows it as bound.
-                    if !self.is_confirmed(&pod) {
-                        self.release(&pod.uid);
-                        self.queue.retry(&pod.uid, Instant::now());
-                    }
-                    if self.waiting.contains_key(&pod.uid) && !self.is_confirmed(&pod) {
-                        warn!(pod = %pod.key(), %node, %why, "binding was refused");
-                        let message = format!("Binding rejected: {}", why.message);
-                        self.reporter.unscheduled(&pod, "SchedulerError", &message, "");
-                    }
+                    // The volumes are bound, whereas the ResourceClaims are being written again.
+                    placed.claims.clear();
+                    self.cluster.devices.assume(&placed.devices);
+                    rejected.push((placed, why));
                 }
             }
+        }
+        rejected
+    }
+
+    /// Forgets an assumed pod and retries it, unless the informer already shows it as bound.
+    fn on_failure(&mut self, placed: &AssumedPod, why: &str) {
+        self.metrics.record_attempt(Outcome::Error, placed.begun.elapsed());
+        let pod = &placed.pod;
+        if self.is_confirmed(pod) {
+            return;
+        }
+        self.release(&pod.uid);
+        if self.waiting.contains_key(&pod.uid) {
+            warn!(pod = %pod.key(), node = placed.node, why, "failed to bind pod");
+            self.queue.retry(&pod.uid, Instant::now());
+            self.reporter.unscheduled(pod, "SchedulerError", why, "");
         }
     }
 

@@ -41,6 +41,8 @@ pub struct Reservation {
     pub(crate) key: ObjectKey,
     pub(crate) uid: String,
     pub(crate) allocation: Arc<AllocationResult>,
+    /// Whether the claim already had the allocation. If it loses it, the devices must be chosen again.
+    pub(crate) was_allocated: bool,
     /// The claim from the latest API response, which may be newer than the cache.
     pub(crate) latest: Option<Arc<ResourceClaim>>,
     /// Set for the pod's extended resource claim. An empty `uid` means that it has not been created yet.
@@ -54,6 +56,7 @@ impl Reservation {
             key: ObjectKey::of(&claim.metadata),
             uid: refs::uid(claim).to_owned(),
             allocation,
+            was_allocated: allocation::of(claim).is_some(),
             latest: None,
             extended: None,
         }

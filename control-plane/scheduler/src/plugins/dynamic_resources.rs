@@ -40,7 +40,7 @@ pub(super) fn prepare_last<'a>(
     pod: &'a Pod,
     cluster: &'a Cluster,
 ) -> Result<Option<Box<dyn LastFilter + 'a>>, CycleError> {
-    if pod.device_claims.is_empty() && !cluster.provides_to(pod) {
+    if pod.device_claims.is_empty() && pod.extended_claim.is_none() && !cluster.provides_to(pod) {
         return Ok(None);
     }
     Ok(Some(Box::new(DynamicResources::prepare(pod, &cluster.devices)?)))
@@ -235,7 +235,10 @@ impl LastFilter for DynamicResources<'_> {
     /// The outer error aborts the scheduling cycle.
     fn filter(&mut self, node: &Node, nodes: usize) -> Result<Result<Option<i64>, Reason>, CycleError> {
         match ExtendedClaim::of(self.pod, node) {
-            None if self.pod.has_extended_claim => {
+            None if self.pod.extended_claim.is_some() => {
+                let key =
+                    self.pod.extended_claim.as_ref().map(|name| ObjectKey::new(&self.pod.namespace, name));
+                self.stranded = self.stranded.take().or(key);
                 Ok(Err(Reason::unresolvable("resourceclaim not available on the node")))
             }
             None => self.filter_claims(node, nodes),

@@ -1,16 +1,20 @@
 //! Tests for ResourceClaim allocation and pod binding against the fake API server.
 
 use k8s_openapi::api::{
-    core::v1::Node,
+    core::v1::{Node, PersistentVolumeClaim, Pod},
     resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice},
+    storage::v1::StorageClass,
 };
 use serde_json::{Value, json};
 
 use super::service::Api;
-use crate::devices::allocation;
+use crate::devices::{Reservation, allocation};
 
 async fn with_device(device: Value) -> Api {
-    let api = Api::start().await;
+    add_device(Api::start().await, device).await
+}
+
+async fn add_device(api: Api, device: Value) -> Api {
     api.create::<DeviceClass>(json!({"metadata": {"name": "gpu"}, "spec": {}})).await;
     publish(&api, "n", device).await;
     api
@@ -29,6 +33,10 @@ async fn claim(api: &Api, name: &str) {
 
 fn using(claim: &str) -> Value {
     json!({"containers": [{"name": "c"}], "resourceClaims": [{"name": "gpu", "resourceClaimName": claim}]})
+}
+
+async fn get_claim(api: &Api, name: &str) -> ResourceClaim {
+    api.client.namespaced("ns").get(name).await.unwrap()
 }
 
 async fn write_status(api: &Api, name: &str, status: Value) {
@@ -184,4 +192,72 @@ async fn a_failed_allocation_that_another_pod_holds_rules_out_all_nodes() {
         api.pod("p", using("c")).await;
         api.event("FailedScheduling", "1 resourceclaim not available on the node").await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_binding_releases_the_claim_unless_it_may_have_succeeded() {
+    let other = json!([{"resource": "pods", "name": "other", "uid": "other"}]);
+    for (status, is_shared, expect) in [
+        (api::Status::bad_request("denied"), false, vec![]),
+        (api::Status::timeout("late"), false, vec!["p"]),
+        (api::Status::timeout("late"), true, vec!["other"]),
+    ] {
+        let api = add_device(Api::rejecting_bindings(status).await, json!({"name": "d"})).await;
+        claim(&api, "c").await;
+        if is_shared {
+            write_status(&api, "c", json!({"allocation": {}, "reservedFor": other})).await;
+        }
+        api.pod("p", using("c")).await;
+        api.event("FailedScheduling", "Binding rejected").await;
+        let claim = get_claim(&api, "c").await;
+        assert_eq!(allocation::consumers(&claim).iter().map(|one| &one.name).collect::<Vec<_>>(), expect);
+        assert_eq!(allocation::of(&claim).is_none(), expect.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_allocation_that_was_removed_is_not_written_back() {
+    let api = Api::start().await;
+    let pod = api.pod("p", json!({"schedulerName": "none"})).await;
+    claim(&api, "c").await;
+    write_status(&api, "c", json!({"allocation": {}})).await;
+    let mut devices = [Reservation::new(&get_claim(&api, "c").await, Default::default())];
+    write_status(&api, "c", json!({"allocation": null})).await;
+    let (claims, _stop) = api.claims().await;
+    let why = claims.reserve(&crate::pod::Pod::read(&pod).unwrap(), &mut devices).await.unwrap_err();
+    assert!(why.contains("got deallocated"), "{why}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_extended_claim_of_an_earlier_attempt_does_not_rule_out_device_plugins() {
+    let api = Api::start().await;
+    let spec = json!({"containers": [{"name": "c", "resources": {"requests": {"gpu.io/gpu": "1"}}}]});
+    api.pod("p", spec).await;
+    let earlier = json!({"extendedResourceClaimStatus": {"resourceClaimName": "c", "requestMappings": []}});
+    api.client.namespaced::<Pod>("ns").merge_status("p", &json!({"status": earlier})).await.unwrap();
+    assert!(api.all_bound().await.is_empty());
+    let plugin = json!({"status": {"allocatable": {"gpu.io/gpu": "1"}}});
+    api.client.all::<Node>().merge_status("n", &plugin).await.unwrap();
+    assert_eq!(api.all_bound().await, ["p"]);
+    assert_eq!(api.get_pod("p").await.status.unwrap().extended_resource_claim_status, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn devices_are_reserved_while_a_volume_is_provisioned_and_released_if_that_fails() {
+    let api = with_device(json!({"name": "d", "bindingConditions": ["Attached"]})).await;
+    claim(&api, "c").await;
+    api.create::<StorageClass>(json!({"metadata": {"name": "slow"}, "provisioner": "example.com/slow",
+        "volumeBindingMode": "WaitForFirstConsumer"}))
+        .await;
+    let data = json!({"metadata": {"name": "data", "namespace": "ns"}, "spec": {"storageClassName": "slow"}});
+    api.create::<PersistentVolumeClaim>(data).await;
+    let mut spec = using("c");
+    spec["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    api.pod("p", spec).await;
+    api.all_bound().await;
+    assert!(allocation::of(&get_claim(&api, "c").await).is_some());
+    api.client.namespaced::<PersistentVolumeClaim>("ns").delete("data").await.unwrap();
+    api.all_bound().await;
+    api.event("FailedScheduling", "binding volumes").await;
+    assert_eq!(allocation::of(&get_claim(&api, "c").await), None);
 }

@@ -89,6 +89,26 @@ impl Api {
         self.client.create_many(&pods).await.unwrap();
     }
 
+    /// Returns a handle for binding claims, whose informers run until the guard is dropped.
+    pub(super) async fn claims(&self) -> (Claims, DropGuard) {
+        let shutdown = CancellationToken::new();
+        let context = Context::new(Arc::new(self.objects.clone()), "test", shutdown.clone());
+        let caches = Caches::new(&context.informers);
+        context.informers.wait_synced().await;
+        let claims = Claims {
+            client: self.client.clone(),
+            pods: caches.pods,
+            claims: caches.claims,
+            device_claims: caches.device_claims,
+            volumes: caches.volumes,
+            nodes: caches.nodes,
+            writes: Arc::new(tokio::sync::Semaphore::new(1)),
+            timeout: Duration::from_secs(60),
+            canceled: CancellationToken::new(),
+        };
+        (claims, shutdown.drop_guard())
+    }
+
     pub(super) async fn get_pod(&self, name: &str) -> Pod {
         self.client.namespaced("ns").get(name).await.unwrap()
     }
@@ -305,22 +325,7 @@ async fn many_unschedulable_pods_get_their_condition_promptly() {
 async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), String> {
     // The pod names another scheduler, so the running one ignores it.
     let pod: Pod = api.pod("user", json!({"schedulerName": "none"})).await;
-    let (objects, shutdown) = (Arc::new(api.objects.clone()), CancellationToken::new());
-    let context = Context::new(objects, "test", shutdown.clone());
-    let _stop = shutdown.drop_guard();
-    let caches = Caches::new(&context.informers);
-    context.informers.wait_synced().await;
-    let claims = Claims {
-        client: api.client.clone(),
-        pods: caches.pods,
-        claims: caches.claims,
-        device_claims: caches.device_claims,
-        volumes: caches.volumes,
-        nodes: caches.nodes,
-        writes: Arc::new(tokio::sync::Semaphore::new(1)),
-        timeout: Duration::from_secs(60),
-        preempted: CancellationToken::new(),
-    };
+    let (claims, _stop) = api.claims().await;
     let placed = AssumedPod {
         first_tried: tokio::time::Instant::now(),
         begun: tokio::time::Instant::now(),

@@ -57,6 +57,7 @@ impl Work {
 }
 
 fn uses(pod: &Pod, keys: &BTreeSet<ObjectKey>) -> bool {
-    let mut names = pod.device_claims.iter().filter_map(|claim| claim.name());
+    let mut names =
+        pod.device_claims.iter().filter_map(|claim| claim.name()).chain(pod.extended_claim.as_deref());
     names.any(|name| keys.contains(&ObjectKey::new(&pod.namespace, name)))
 }

@@ -279,8 +279,10 @@ impl Work {
             isolated("running a QueueSort plugin", || self.schedulers[&pod.scheduler].queue_sort(&pod));
         pod.rank = rank.flatten().unwrap_or(0);
         // Ignore irrelevant updates, such as the scheduler's own unschedulable condition.
-        let scheduling_inputs =
-            |known: &Pod| (known.requirements.class, known.priority, known.rank, known.device_claims.clone());
+        let scheduling_inputs = |known: &Pod| {
+            let claims = (known.device_claims.clone(), known.extended_claim.clone());
+            (known.requirements.class, known.priority, known.rank, claims)
+        };
         let known = self.waiting.get(&pod.uid).map(scheduling_inputs);
         let before = self.waiting.get(&pod.uid).and_then(|known| known.object.as_deref());
         let has_changed =
