@@ -30,7 +30,7 @@ use tracing::debug;
 use crate::{
     bind::AssumedPod,
     cached_pod::CachedPod,
-    limits::{BIND_TIMEOUT, CLAIM_POLL_MAX, CLAIM_POLL_MIN},
+    limits::{BIND_TIMEOUT, CLAIM_POLL_MAX, CLAIM_POLL_MIN, WRITE_RETRY, WRITE_TRIES_MAX},
     pod::Pod,
     storage::{Decision, volume_name},
 };
@@ -91,7 +91,16 @@ impl Claims {
     async fn bind_all(&self, placed: &AssumedPod) -> Result<(), String> {
         let mut written = Vec::with_capacity(placed.claims.len());
         for (key, decision) in &placed.claims {
-            written.push(self.write(key, decision).await.map_err(|error| chain(&error))?);
+            let mut backoff = WRITE_RETRY.backoff();
+            written.push(loop {
+                match self.write(key, decision).await {
+                    // A new pod changes the `Unused` condition of its claims, so the cache is often just behind.
+                    Err(error) if error.is_conflict() && backoff.failures() + 1 < WRITE_TRIES_MAX => {
+                        backoff.wait().await
+                    }
+                    outcome => break outcome.map_err(|error| chain(&error))?,
+                }
+            });
         }
         let since = Instant::now();
         loop {

@@ -50,5 +50,5 @@ older reference:
   lines: ['jobs/web .status.startTime: TIME => \(absent\)']
 - reason: A generated ResourceClaim does not block the deletion of its pod, as in 1.36.
   lines: ['resourceclaims/\S+ .metadata.ownerReferences.b.blockOwnerDeletion: True => \(absent\)']
-- reason: A bound claim has the condition `Unused`, as in 1.37.
+- reason: A claim has the condition `Unused`, as in 1.37.
   lines: ['persistentvolumeclaims/\S+ .status.conditions.Unused\S+ \(absent\) => .*']

@@ -197,10 +197,9 @@ fn claim_spec() -> serde_json::Value {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bound_claim_reports_whether_it_is_unused() {
+async fn a_claim_reports_whether_it_is_unused() {
     let cluster = Cluster::with_local_volumes().await;
     cluster.add::<PersistentVolumeClaim>("data", claim_spec()).await;
-    cluster.select_node("data").await;
     let unused_becomes = async |wanted: &str| {
         let is_reported = async |c: &Cluster| {
             let claim = c.api::<PersistentVolumeClaim>().get("data").await.unwrap();
@@ -209,6 +208,7 @@ async fn a_bound_claim_reports_whether_it_is_unused() {
         cluster.wait("the Unused condition", is_reported).await;
     };
     unused_becomes("True").await;
+    cluster.select_node("data").await;
     let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "data"}});
     cluster.add::<Pod>("user", json!({"containers": [{"name": "c"}], "volumes": [volume]})).await;
     unused_becomes("False").await;

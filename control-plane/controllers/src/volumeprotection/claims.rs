@@ -84,18 +84,16 @@ async fn reconcile(
     super::protect(&context.client, &*claim, FINALIZER, Box::pin(is_used(&context, &claim, &unused))).await
 }
 
-/// Updates the `Unused` condition of a bound claim. Unscheduled pods count as users, unlike finished pods.
+/// Updates the `Unused` condition of a claim. Unscheduled pods count as users, unlike finished pods.
 async fn report_use(context: &Context, claim: &PersistentVolumeClaim) -> Result<(), Error> {
-    let Some(bound) = claim.status.as_ref().filter(|status| status.phase.as_deref() == Some("Bound")) else {
-        return Ok(());
-    };
     let known = cached_pods(context, claim);
     let is_referenced = known.iter().any(|pod| !pods::has_stopped(pod) && pods::references(pod, claim));
     let (status, reason, message) = match is_referenced {
         true => ("False", "PodUsingPVC", "A pod is currently referencing this PVC"),
         false => ("True", "NoPodsUsingPVC", "No pods are currently referencing this PVC"),
     };
-    let mut conditions = bound.conditions.clone().unwrap_or_default();
+    let mut conditions =
+        claim.status.as_ref().and_then(|status| status.conditions.clone()).unwrap_or_default();
     if conditions.iter().any(|condition| condition.type_ == UNUSED && condition.status == status) {
         return Ok(());
     }

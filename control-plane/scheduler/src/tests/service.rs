@@ -325,16 +325,20 @@ async fn many_unschedulable_pods_get_their_condition_promptly() {
 async fn bind_claim(api: &Api, name: &str, decision: Decision) -> Result<(), String> {
     // The pod names another scheduler, so the running one ignores it.
     let pod: Pod = api.pod("user", json!({"schedulerName": "none"})).await;
+    bind_claim_of(api, &pod, name, decision).await
+}
+
+async fn bind_claim_of(api: &Api, pod: &Pod, name: &str, decision: Decision) -> Result<(), String> {
     let (claims, _stop) = api.claims().await;
     let placed = AssumedPod {
         first_tried: tokio::time::Instant::now(),
         begun: tokio::time::Instant::now(),
-        pod: crate::pod::Pod::read(&pod).unwrap(),
+        pod: crate::pod::Pod::read(pod).unwrap(),
         node: "n".to_owned(),
         claims: vec![(ObjectKey::new("ns", name), decision)],
         devices: Vec::new(),
         reserved: Default::default(),
-        binder: crate::bind::BoundBy::Plugin(super::extension_points::default_binder(&pod)),
+        binder: crate::bind::BoundBy::Plugin(super::extension_points::default_binder(pod)),
     };
     claims.bind(&placed).await
 }
@@ -507,4 +511,14 @@ async fn a_binding_that_is_rejected_with_a_conflict_is_reported() {
     let api = Api::rejecting_bindings(api::Status::failure(api::Reason::Conflict, "denied")).await;
     api.pod("p", json!({})).await;
     api.event("FailedScheduling", "Binding rejected: denied").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_conflict_does_not_fail_the_selection_of_a_node() {
+    let api = Api::start().await;
+    let pod = api.pod("p", json!({"schedulerName": "none"})).await;
+    api.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data", "namespace": "ns"}})).await;
+    api.objects.fail_writes(1, api::Status::failure(api::Reason::Conflict, "modified"));
+    let why = bind_claim_of(&api, &pod, "data", Decision::Node("n".to_owned())).await.unwrap_err();
+    assert!(why.contains("deadline exceeded"), "it waits for the provisioner: {why}");
 }
