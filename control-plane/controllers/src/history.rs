@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::{
     claim::{self, Claimant},
-    template::{is_same, is_same_with_defaults, template_hash},
+    template::{hash_label, is_same, is_same_with_defaults, template_hash},
     writes::if_found,
 };
 
@@ -54,7 +54,8 @@ pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec>
 
 /// Returns whether a ControllerRevision stores this template.
 pub(crate) fn records(revision: &ControllerRevision, wanted: &PodTemplateSpec) -> bool {
-    template(revision).is_some_and(|stored| is_same(&stored, wanted))
+    template(revision)
+        .is_some_and(|stored| hash_label(&stored) == hash_label(wanted) && is_same(&stored, wanted))
 }
 
 /// The hash in a revision's label, or the name of an adopted revision that has no such label.
@@ -79,7 +80,8 @@ pub(crate) async fn sync<O: Object>(
     // An upgrade can add defaults to the owner's template, but not to the opaque copy in its revision.
     let predates_defaults = || {
         let latest = template(known.last()?)?;
-        is_same_with_defaults(&latest, wanted).then(|| known.len() - 1)
+        (hash_label(&latest) == hash_label(wanted) && is_same_with_defaults(&latest, wanted))
+            .then(|| known.len() - 1)
     };
     let index = known.iter().rposition(|revision| records(revision, wanted)).or_else(predates_defaults);
     let newest = match index {

@@ -4,7 +4,7 @@ use api::{GroupVersionKind, quantity, schema};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use serde_json::{Value, json};
 
-/// The label on a Deployment's ReplicaSets. It is ignored when comparing templates.
+/// The label on a Deployment's ReplicaSets. [`is_same`] and the hash ignore it.
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 /// The hash alphabet, as upstream. It has no vowels, to avoid forming words.
 const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -46,6 +46,11 @@ pub(crate) fn is_same_with_defaults(a: &PodTemplateSpec, b: &PodTemplateSpec) ->
         api::json::from_value(object["template"].take()).ok()
     };
     images(a).eq(images(b)) && defaulted(a).zip(defaulted(b)).is_some_and(|(a, b)| is_same(&a, &b))
+}
+
+/// Returns the value of [`HASH_LABEL`], which is an ordinary label for workloads other than Deployments.
+pub(crate) fn hash_label(template: &PodTemplateSpec) -> Option<&String> {
+    template.metadata.as_ref()?.labels.as_ref()?.get(HASH_LABEL)
 }
 
 fn images(template: &PodTemplateSpec) -> impl Iterator<Item = Option<&str>> {

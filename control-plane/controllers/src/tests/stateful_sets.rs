@@ -225,3 +225,13 @@ async fn the_newest_revision_does_not_share_its_number() {
     cluster.db_after_a_second().await;
     assert_eq!(cluster.api::<ControllerRevision>().get(&second).await.unwrap().revision, Some(3));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_change_of_the_pod_template_hash_label_creates_a_revision() {
+    let cluster = Cluster::only("statefulset").await;
+    cluster.create_db().await;
+    let first = cluster.db_after_a_second().await.update_revision;
+    let labeled = json!({"spec": {"template": {"metadata": {"labels": {"pod-template-hash": "x"}}}}});
+    cluster.api::<StatefulSet>().merge("db", &labeled).await.unwrap();
+    assert_ne!(cluster.db_after_a_second().await.update_revision, first);
+}
