@@ -145,3 +145,16 @@ async fn a_cron_job_that_cannot_create_a_job_still_updates_its_active_list() {
     pause(1).await;
     assert_eq!(json!(cluster.api::<CronJob>().get("c").await.unwrap().status), overdue);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_daemon_set_counts_a_collision_of_revision_names() {
+    let cluster = Cluster::only("daemonset").await;
+    cluster.add::<DaemonSet>("s", workload(json!({}))).await;
+    pause(1).await;
+    let revisions = cluster.api::<ControllerRevision>();
+    let name = revisions.list().await.unwrap().remove(0).metadata.name.unwrap();
+    revisions.merge(&name, &json!({"data": image("other")})).await.unwrap();
+    pause(1).await;
+    assert_eq!(cluster.api::<DaemonSet>().get("s").await.unwrap().status.unwrap().collision_count, Some(1));
+    assert_eq!(revisions.list().await.unwrap().len(), 2);
+}
