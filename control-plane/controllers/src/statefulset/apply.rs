@@ -211,7 +211,10 @@ impl Controller {
             };
             if let Some(owners) = owners {
                 let patch = json!({"metadata": {"ownerReferences": owners}});
-                if_found(self.client.merge_if_unchanged(&*claim, patch).await)?;
+                if let Some(written) = if_found(self.client.merge_if_unchanged(&*claim, patch).await)? {
+                    self.owners_written
+                        .note(&ObjectKey::of(&set.metadata), refs::revision(&written.metadata));
+                }
             }
         }
         Ok(())

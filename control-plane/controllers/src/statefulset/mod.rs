@@ -10,7 +10,7 @@ mod pod;
 
 use async_trait::async_trait;
 use client::{
-    Client, Context, Error, Expectations, Informer, ObjectKey, Permissions, Queue,
+    Client, Context, Error, Expectations, Informer, ObjectKey, Permissions, Queue, Written,
     driver::{After, Reconcile},
     events::Recorder,
     informer::{Cached, Change},
@@ -38,6 +38,8 @@ struct Controller {
     revisions: Informer<ControllerRevision>,
     claims: Informer<PersistentVolumeClaim>,
     expectations: Expectations,
+    /// Changes of claim owners, which the cache must reflect before a pod reuses a claim.
+    owners_written: Written,
 }
 
 pub(crate) fn permissions() -> Permissions {
@@ -60,6 +62,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         revisions: history::follow(&context.informers),
         claims: context.informers.get(),
         expectations: Expectations::default(),
+        owners_written: Written::default(),
     };
     let queue = Queue::default();
     enqueue_pods(&controller.pods, &queue, owners(controller.sets.clone()));
@@ -108,6 +111,7 @@ impl Reconcile for Controller {
     async fn reconcile(&self, key: &ObjectKey) -> Result<After, Error> {
         let Some(set) = self.sets.get(key) else {
             self.expectations.forget(key);
+            self.owners_written.forget(key);
             return Ok(After::Change);
         };
         let spec = &set.spec;
@@ -116,7 +120,8 @@ impl Reconcile for Controller {
         }
         // Check expectations before reading the pods from the cache. If the expectations are satisfied, the
         // pods read afterward are then guaranteed to reflect this controller's earlier writes.
-        let is_current = self.expectations.satisfied(key, &self.pods);
+        let is_current = self.expectations.satisfied(key, &self.pods)
+            && self.owners_written.is_seen(key, self.claims.revision());
         let is_member =
             |set: &StatefulSet, pod: &Pod| plan::ordinal(refs::name(set), refs::name(pod)).is_some();
         let claimant = Claimant { is_member, ..Claimant::new(&*set, &spec.selector) };

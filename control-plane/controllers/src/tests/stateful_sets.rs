@@ -235,3 +235,25 @@ async fn a_change_of_the_pod_template_hash_label_creates_a_revision() {
     cluster.api::<StatefulSet>().merge("db", &labeled).await.unwrap();
     assert_ne!(cluster.db_after_a_second().await.update_revision, first);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lagging_cache_does_not_give_a_new_pod_the_claim_of_a_removed_one() {
+    let cluster = Cluster::only("statefulset").await;
+    let mut spec = db(1, json!([]));
+    spec["persistentVolumeClaimRetentionPolicy"] = json!({"whenScaled": "Delete"});
+    cluster.add::<StatefulSet>("db", spec).await;
+    cluster.db_after_a_second().await;
+    // All caches must list again, and only that of the claims cannot.
+    cluster.objects.fail_conversion(&client::typed::resource_of::<PersistentVolumeClaim>(), true);
+    cluster.objects.refuse_watches(true);
+    cluster.objects.break_watches();
+    cluster.db_after_a_second().await;
+    cluster.api::<StatefulSet>().merge("db", &json!({"spec": {"replicas": 0}})).await.unwrap();
+    cluster.objects.compact();
+    cluster.objects.refuse_watches(false);
+    tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+    assert!(cluster.pods().await.is_empty());
+    cluster.api::<StatefulSet>().merge("db", &json!({"spec": {"replicas": 1}})).await.unwrap();
+    cluster.db_after_a_second().await;
+    assert!(cluster.pods().await.is_empty());
+}
