@@ -152,8 +152,10 @@ impl Controller {
         }
     }
 
-    /// Creates a pod's missing claims. Fails while an old claim is awaiting deletion.
+    /// Creates a pod's missing claims. Tries all of them, then returns the first error. An old claim that
+    /// awaits deletion is an error.
     async fn create_claims(&self, set: &StatefulSet, ordinal: i32, pod: &str) -> Result<(), Error> {
+        let mut outcome = Ok(());
         for template in pod::templates(set) {
             let claim = pod::claim(set, ordinal, template);
             let (name, owner) = (refs::name(&claim), refs::name(set));
@@ -163,7 +165,8 @@ impl Controller {
                         "Create Pod {pod} in StatefulSet {owner} failed error: pvc {name} is being deleted"
                     );
                     self.recorder.warning(set, "FailedCreate", message);
-                    return Err(Error::internal("wait for claim", name, "it is being deleted"));
+                    outcome =
+                        outcome.and(Err(Error::internal("wait for claim", name, "it is being deleted")));
                 }
                 continue;
             }
@@ -179,11 +182,11 @@ impl Controller {
                         error_message(&error)
                     );
                     self.recorder.warning(set, "FailedCreate", message);
-                    return Err(error);
+                    outcome = outcome.and(Err(error));
                 }
             }
         }
-        Ok(())
+        outcome
     }
 
     /// Sets the owners of a pod's claims according to the retention policy, and creates missing claims for a

@@ -158,3 +158,17 @@ async fn a_daemon_set_counts_a_collision_of_revision_names() {
     assert_eq!(cluster.api::<DaemonSet>().get("s").await.unwrap().status.unwrap().collision_count, Some(1));
     assert_eq!(revisions.list().await.unwrap().len(), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_terminating_claim_does_not_block_the_other_claims_of_its_pod() {
+    let cluster = Cluster::only("statefulset").await;
+    let metadata = json!({"name": "a-s-0", "namespace": "ns", "finalizers": ["example.com/hold"]});
+    cluster.create::<PersistentVolumeClaim>(json!({"metadata": metadata})).await;
+    cluster.api::<PersistentVolumeClaim>().delete("a-s-0").await.unwrap();
+    pause(1).await;
+    let claims = ["a", "b"].map(|name| json!({"metadata": {"name": name}, "spec": {}}));
+    cluster.add::<StatefulSet>("s", workload(json!({"volumeClaimTemplates": claims}))).await;
+    pause(1).await;
+    cluster.api::<PersistentVolumeClaim>().get("b-s-0").await.unwrap();
+    assert!(cluster.pods().await.is_empty());
+}
