@@ -52,7 +52,7 @@ impl Controller {
         let backoff = self.release_ended(key, set, &mut plan);
         // A pod that cannot be deleted must not keep other nodes from getting theirs.
         let deleted = self.control.delete(set, &plan.delete).await;
-        self.control.create(set, plan.create.len(), &|at| new_pod(set, &plan.create[at], &hash)).await?;
+        self.create(key, set, &mut plan.create, &hash).await?;
         deleted.and(written)?;
         // Unlike a StatefulSet's limit, this one includes the old revisions that still have pods.
         let in_use = history.older.iter().filter(|revision| live.contains(history::hash(revision))).count();
@@ -64,6 +64,23 @@ impl Controller {
             (_, Some(backoff)) => After::Delay(backoff),
             (after, None) => after,
         })
+    }
+
+    async fn create(
+        &self,
+        key: &ObjectKey,
+        set: &DaemonSet,
+        nodes: &mut [String],
+        hash: &str,
+    ) -> Result<(), Error> {
+        if let Some(survey) = self.surveys.lock().get(key) {
+            survey.rotate(nodes);
+        }
+        let created = self.control.create(set, nodes.len(), &|at| new_pod(set, &nodes[at], hash)).await;
+        if let Some(survey) = self.surveys.lock().get_mut(key) {
+            survey.failed_creations += usize::from(created.is_err());
+        }
+        created.map(drop)
     }
 
     /// Adds the terminated pods that may be replaced now to the deletions. Returns the delay until the next.

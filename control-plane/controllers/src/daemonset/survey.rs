@@ -29,6 +29,8 @@ pub(super) struct Survey {
     open: BTreeSet<String>,
     /// The number of recently deleted failed pods and the time of the last deletion, by node.
     failures: BTreeMap<String, (u32, Timestamp)>,
+    /// The number of reconciles that failed to create a pod.
+    pub(super) failed_creations: usize,
 }
 
 /// The nodes and pods from which a DaemonSet reconcile is planned.
@@ -50,7 +52,13 @@ pub(super) type Observed = (Option<Arc<Node>>, Vec<Arc<Pod>>);
 impl Survey {
     /// Creates the initial state, in which the next reconcile must examine all `nodes`.
     pub(super) fn new(set: &DaemonSet, hash: &str, nodes: BTreeSet<String>) -> Self {
-        Self { basis: basis(set, hash), settled: BTreeMap::new(), open: nodes, failures: BTreeMap::new() }
+        Self {
+            basis: basis(set, hash),
+            settled: BTreeMap::new(),
+            open: nodes,
+            failures: BTreeMap::new(),
+            failed_creations: 0,
+        }
     }
 
     /// Returns whether this state was built for the DaemonSet's current UID, generation and revision.
@@ -79,6 +87,14 @@ impl Survey {
         }
         self.failures.insert(node.to_owned(), (count.saturating_add(1), now));
         None
+    }
+
+    /// Rotates the nodes that need a pod to another start after each failure. Creation stops at the first
+    /// rejection, so a fixed order would starve the nodes after one whose pod is always rejected.
+    pub(super) fn rotate(&self, nodes: &mut [String]) {
+        // A prime above any number of nodes, so that every position gets its turn.
+        const STRIDE: usize = 1_000_003;
+        nodes.rotate_left(self.failed_creations.wrapping_mul(STRIDE) % nodes.len().max(1));
     }
 
     /// Examines the nodes that are marked for examination (`open`), and as many nodes with outdated pods as

@@ -172,3 +172,20 @@ async fn a_terminating_claim_does_not_block_the_other_claims_of_its_pod() {
     cluster.api::<PersistentVolumeClaim>().get("b-s-0").await.unwrap();
     assert!(cluster.pods().await.is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_daemon_set_starts_with_another_node_after_a_rejection() {
+    let cluster = Cluster::only("daemonset").await;
+    for number in 10..60 {
+        cluster.create::<Node>(json!({"metadata": {"name": format!("n{number}")}})).await;
+    }
+    pause(1).await;
+    cluster.controllers.reject(&["create pods"]);
+    cluster.add::<DaemonSet>("s", workload(json!({}))).await;
+    pause(1).await;
+    cluster.controllers.reject(&[]);
+    pause(60).await;
+    let first = cluster.pods().await.into_iter().min_by_key(|pod| client::refs::revision(&pod.metadata));
+    let affinity = json!(first.unwrap().spec.unwrap().affinity.unwrap()).to_string();
+    assert!(!affinity.contains("n10"), "{affinity}");
+}
