@@ -55,20 +55,30 @@ impl Controller {
 
     /// Deletes surplus pods or creates missing ones. Returns the number created.
     async fn scale(&self, key: &ObjectKey, job: &Job, plan: &Plan) -> Result<usize, Error> {
-        self.release(key, &plan.surplus).await?;
-        self.control.delete(job, &plan.surplus).await?;
+        // A released pod is no longer counted, so it must go even if another cannot be released.
+        let (released, outcome) = self.release_each(key, &plan.surplus).await;
+        self.control.delete(job, &released).await?;
+        outcome?;
         let Some(spec) = &job.spec else { return Ok(0) };
         self.control.create(job, plan.create.len(), &|at| new_pod(job, spec, &plan.create[at])).await
     }
 
     /// Removes the tracking finalizer from the pods. Tries all of them, then returns the first error.
     async fn release(&self, key: &ObjectKey, pods: &[Arc<Pod>]) -> Result<(), Error> {
-        let mut outcome = Ok(());
+        self.release_each(key, pods).await.1
+    }
+
+    /// Like [`Self::release`], but also returns the pods that were released.
+    async fn release_each(&self, key: &ObjectKey, pods: &[Arc<Pod>]) -> (Vec<Arc<Pod>>, Result<(), Error>) {
+        let (mut released, mut outcome) = (Vec::new(), Ok(()));
         for some in pods.chunks(limits::CONCURRENT_WRITES) {
-            let outcomes = join_all(some.iter().map(|pod| self.release_one(key, pod))).await;
-            outcome = outcomes.into_iter().fold(outcome, Result::and);
+            let results = join_all(some.iter().map(|pod| self.release_one(key, pod))).await;
+            for (pod, result) in some.iter().zip(results) {
+                released.extend(result.is_ok().then(|| Arc::clone(pod)));
+                outcome = outcome.and(result);
+            }
         }
-        outcome
+        (released, outcome)
     }
 
     async fn release_one(&self, key: &ObjectKey, pod: &Pod) -> Result<(), Error> {

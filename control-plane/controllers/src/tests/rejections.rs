@@ -189,3 +189,15 @@ async fn a_daemon_set_starts_with_another_node_after_a_rejection() {
     let affinity = json!(first.unwrap().spec.unwrap().affinity.unwrap()).to_string();
     assert!(!affinity.contains("n10"), "{affinity}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_suspended_job_deletes_the_pods_that_it_could_release() {
+    let cluster = Cluster::only("job").await;
+    cluster.add::<Job>("j", workload(json!({"parallelism": 2}))).await;
+    pause(1).await;
+    let name = cluster.active_pod_names().await.remove(0);
+    cluster.controllers.reject(&[&format!("patch pods {name}")]);
+    cluster.api::<Job>().merge("j", &json!({"spec": {"suspend": true}})).await.unwrap();
+    pause(1).await;
+    assert_eq!(cluster.active_pod_names().await, [name]);
+}
