@@ -33,6 +33,7 @@ const KUBERNETES: &[Row] = &[
     ("daemonset", Some("daemon-set-controller"), daemonset::permissions, daemonset::start),
     ("statefulset", Some("statefulset-controller"), statefulset::permissions, statefulset::start),
     ("job", Some("job-controller"), job::permissions, job::start),
+    ("ttl-after-finished", Some("ttl-after-finished-controller"), job::expiry::permissions, job::expiry::start),
     ("cronjob", Some("cronjob-controller"), cronjob::permissions, cronjob::start),
     ("disruption", Some("disruption-controller"), disruption::permissions, disruption::start),
     ("horizontalpodautoscaling", Some("horizontal-pod-autoscaler"), podautoscaler::permissions, podautoscaler::start),

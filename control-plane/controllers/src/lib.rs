@@ -12,7 +12,8 @@
 //! | `replicaset`, `replicationcontroller` | Pods of ReplicaSets and of ReplicationControllers |
 //! | `daemonset` | Pods of DaemonSets and their revisions |
 //! | `statefulset` | Pods, PVCs and revisions of StatefulSets |
-//! | `job` | Pods of Jobs, and finished Jobs whose TTL has expired (upstream's `ttl-after-finished`) |
+//! | `job` | Pods of Jobs |
+//! | `ttl-after-finished` | finished Jobs whose TTL has expired |
 //! | `cronjob` | Jobs of CronJobs |
 //! | `disruption` | the status of PodDisruptionBudgets |
 //! | `horizontalpodautoscaling` | the replica count of HorizontalPodAutoscaler targets |

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use client::{Error, ObjectKey, driver::After, refs, typed::DeleteParams};
+use client::{Error, ObjectKey, driver::After, refs};
 use futures::future::join_all;
 use k8s_openapi::api::{
     batch::v1::{Job, JobSpec},
@@ -24,14 +24,6 @@ const GENERATED_PREFIX_MAX: usize = 58;
 
 impl Controller {
     pub(super) async fn apply(&self, job: &Job, mut plan: Plan) -> Result<After, Error> {
-        if plan.expire {
-            // The cache may not show yet that the TTL was extended.
-            let live = self.client.namespaced::<Job>(refs::namespace(job)).get_opt(refs::name(job)).await?;
-            if live.is_some_and(|live| live.metadata.generation == job.metadata.generation) {
-                self.client.delete_seen_with(job, DeleteParams::foreground()).await?;
-            }
-            return Ok(After::Change);
-        }
         let key = ObjectKey::of(&job.metadata);
         let scaled = self.scale(&key, job, &plan).await;
         if let Ok(made) = scaled {

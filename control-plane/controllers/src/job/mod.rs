@@ -2,8 +2,7 @@
 //!
 //! Owns the Job's pods, their `batch.kubernetes.io/job-tracking` finalizer, and the Job's status. A finished
 //! pod is counted exactly once: its UID is recorded in the status, then its finalizer is removed, then the
-//! UID is replaced by a counter increment. After a crash, the next reconcile resumes this sequence. Also
-//! deletes finished Jobs whose TTL has expired.
+//! UID is replaced by a counter increment. After a crash, the next reconcile resumes this sequence.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -14,9 +13,11 @@
 //! | `backoff` | how long to wait after failures |
 //! | `indexes` | sets of completion indexes and their text format |
 //! | `apply` | the writes and events |
+//! | `expiry` | a separate controller that deletes finished Jobs after their TTL |
 
 mod apply;
 mod backoff;
+pub(crate) mod expiry;
 mod indexes;
 mod plan;
 mod policy;
@@ -67,7 +68,6 @@ pub(crate) fn permissions() -> Permissions {
         .allow(READ, "batch", &["jobs"])
         .allow(READ, "", &["pods"])
         .allow(&["create", "patch", "delete"], "", &["pods"])
-        .allow(&["delete"], "batch", &["jobs"])
         .allow(&["update"], "batch", &["jobs/status", "jobs/finalizers"])
 }
 

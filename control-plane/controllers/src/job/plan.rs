@@ -36,8 +36,6 @@ pub(super) struct Plan {
     pub(super) stop: Vec<Arc<Pod>>,
     /// Pods whose finalizer can be removed once the status is written.
     pub(super) release: Vec<Arc<Pod>>,
-    /// The Job's TTL has expired.
-    pub(super) expire: bool,
     pub(super) recheck: Option<Duration>,
     /// The failures to pass to the next plan.
     pub(super) failures: Failures,
@@ -107,7 +105,6 @@ pub(super) fn plan(job: &Job, pods: &[Arc<Pod>], failures: Failures, now: Timest
         // The pods of a finished Job are no longer counted.
         let held = pods.iter().filter(|p| !is_foreign(job) && tracking::is_tracked(p));
         plan.release = held.cloned().collect();
-        expire(job, spec, now, &mut plan);
         return plan;
     }
     let seen = JobSnapshot::new(spec, pods, &mut plan.status);
@@ -155,21 +152,12 @@ fn count(
 }
 
 /// Returns when the Job finished. If the condition has no time, the Job never expires.
-fn finished_at(job: &Job) -> Option<Timestamp> {
+pub(super) fn finished_at(job: &Job) -> Option<Timestamp> {
     let conditions = job.status.as_ref()?.conditions.as_ref()?;
     let end = conditions
         .iter()
         .find(|c| matches!(c.type_.as_str(), "Complete" | "Failed") && c.status == "True")?;
     Some(end.last_transition_time.as_ref().map_or(Timestamp::MAX, |t| t.0))
-}
-
-fn expire(job: &Job, spec: &JobSpec, now: Timestamp, plan: &mut Plan) {
-    let (Some(ttl), Some(end)) = (spec.ttl_seconds_after_finished, finished_at(job)) else { return };
-    let left = end.as_second() + i64::from(ttl) - now.as_second();
-    plan.expire = left <= 0 && !refs::is_terminating(job);
-    if left > 0 {
-        plan.requeue_after(left);
-    }
 }
 
 /// Returns the outcome if the Job has failed or meets its success policy. An earlier outcome is final.

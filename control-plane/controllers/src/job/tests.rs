@@ -245,9 +245,10 @@ fn suspension_removes_the_pods_and_resets_the_clock() {
 fn finished_job_expires_and_externally_managed_job_is_ignored() {
     let end = json!([{"type": "Complete", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z"}]);
     let finished = job(json!({"ttlSecondsAfterFinished": 30}), json!({"conditions": end}));
-    let early = run(&finished, &["S"], 10);
-    assert_eq!((early.expire, early.recheck, early.release.len()), (false, Some(Duration::from_secs(20)), 1));
-    assert!(run(&finished, &[], 30).expire);
+    assert_eq!(run(&finished, &["S"], 10).release.len(), 1);
+    let left = |now: &str| super::expiry::time_left(&finished, now.parse().unwrap());
+    assert_eq!(left("2026-01-01T00:00:10Z"), Some(Duration::from_secs(20)));
+    assert_eq!(left("2026-01-01T00:00:30Z"), Some(Duration::ZERO));
     let foreign =
         run(&job(json!({"managedBy": "example.com/queue", "parallelism": 2}), json!({})), &["S"], 0);
     assert_eq!((foreign.create.len(), foreign.release.len(), foreign.status), (0, 0, Default::default()));
@@ -283,7 +284,8 @@ fn lower_parallelism_stops_the_newest_pod() {
 #[test]
 fn a_job_without_a_finish_time_never_expires() {
     let status = json!({"conditions": [{"type": "Failed", "status": "True"}]});
-    assert!(!run(&job(json!({"ttlSecondsAfterFinished": 30}), status), &[], 0).expire);
+    let failed = job(json!({"ttlSecondsAfterFinished": 30}), status);
+    assert_eq!(super::expiry::time_left(&failed, Timestamp::UNIX_EPOCH), None);
 }
 
 #[test]

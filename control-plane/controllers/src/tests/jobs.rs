@@ -169,3 +169,16 @@ async fn a_cron_job_tracks_its_due_job_although_the_cache_lacks_it() {
     cluster.controllers.reject(&[]);
     cluster.wait("an active Job", async |c| c.api::<CronJob>().get("c").await.unwrap().status?.active).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn finished_jobs_are_deleted_by_their_own_controller() {
+    for (controller, is_deleted) in [("job", false), ("ttl-after-finished", true)] {
+        let cluster = Cluster::only(controller).await;
+        cluster.add::<Job>("j", json!({"ttlSecondsAfterFinished": 0, "template": {}})).await;
+        let end = json!({"type": "Complete", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"});
+        cluster.merge_status::<Job>("ns", "j", json!({"conditions": [end]})).await;
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        let job = cluster.api::<Job>().get_opt("j").await.unwrap();
+        assert_eq!(job.is_none_or(|job| client::refs::is_terminating(&job)), is_deleted);
+    }
+}
