@@ -3,10 +3,7 @@
 use client::{Error, ObjectKey, driver::After, refs, typed::DeleteParams};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 
-use super::{
-    Controller,
-    plan::{Plan, reference},
-};
+use super::{Controller, plan::Plan};
 use crate::{podcontrol::error_message, writes::if_found};
 
 impl Controller {
@@ -30,7 +27,7 @@ impl Controller {
         match &created {
             Ok(Some(job)) => {
                 self.created.note(&key, refs::revision(&job.metadata));
-                plan.status.active.get_or_insert_default().push(reference(job));
+                plan.status.active.get_or_insert_default().push(refs::object_reference(job));
             }
             Ok(None) => {}
             // The run stays due.

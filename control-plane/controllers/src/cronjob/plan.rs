@@ -90,12 +90,14 @@ pub(super) fn plan(cron: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
 /// Brings the list of active Jobs up to date.
 fn follow(jobs: &[Arc<Job>], plan: &mut Plan) {
     let before: Vec<ObjectReference> = plan.status.active.take().unwrap_or_default();
-    let listed = |job: &Job| before.iter().any(|r| r.uid.as_deref() == Some(refs::uid(job)));
+    let entry = |job: &Job| before.iter().find(|r| r.uid.as_deref() == Some(refs::uid(job)));
+    let listed = |job: &Job| entry(job).is_some();
     let mut active = Vec::new();
     for job in jobs {
         let name = refs::name(&**job);
         match job_outcome(job) {
-            None if listed(job) => active.push(reference(job)),
+            // An entry keeps the resource version at which it was added.
+            None if listed(job) => active.extend(entry(job).cloned()),
             // The Job was replaced and is being deleted.
             None if refs::is_terminating(&**job) => {}
             // The concurrency policy does not cover a Job from `kubectl create job --from`.
@@ -121,11 +123,6 @@ fn follow(jobs: &[Arc<Job>], plan: &mut Plan) {
         plan.events.push((Normal, "MissingJob", format!("Active job went missing: {name}")));
     }
     plan.status.active = Some(active).filter(|a| !a.is_empty());
-}
-
-pub(super) fn reference(job: &Job) -> ObjectReference {
-    // Omit the resource version, which changes with every update of the Job.
-    ObjectReference { resource_version: None, ..object_reference(job) }
 }
 
 /// Marks the oldest Jobs with this condition for deletion, down to the history limit.
@@ -174,7 +171,7 @@ fn start(
     if let Some(started) = jobs.iter().find(|j| refs::name(&***j) == refs::name(&job)) {
         // The status update that followed the Job's creation may have failed.
         if !is_active(started) && job_outcome(started).is_none() && !refs::is_terminating(&**started) {
-            plan.status.active.get_or_insert_default().push(reference(started));
+            plan.status.active.get_or_insert_default().push(object_reference(&**started));
         }
         plan.status.last_schedule_time = Some(whole_seconds(due));
         return;

@@ -167,7 +167,13 @@ async fn a_cron_job_tracks_its_due_job_although_the_cache_lacks_it() {
         "ownerReferences": [client::refs::controller_reference(&cron)]});
     cluster.create::<Job>(json!({"metadata": metadata})).await;
     cluster.controllers.reject(&[]);
-    cluster.wait("an active Job", async |c| c.api::<CronJob>().get("c").await.unwrap().status?.active).await;
+    let active = async |c: &Cluster| c.api::<CronJob>().get("c").await.unwrap().status?.active;
+    let first = cluster.wait("an active Job", active).await;
+    assert!(first[0].resource_version.is_some());
+    cluster.objects.refuse_watches(false);
+    cluster.merge_status::<Job>("ns", first[0].name.as_ref().unwrap(), json!({"active": 1})).await;
+    tokio::time::sleep(60 * pause).await;
+    assert_eq!(active(&cluster).await, Some(first));
 }
 
 #[tokio::test(start_paused = true)]
