@@ -17,7 +17,7 @@ use super::{
     Controller, Usage,
     plan::{self, Host, State, Step, World},
 };
-use crate::{limits, pods::Pod, writes::if_found};
+use crate::{limits, podcontrol::error_message, pods::Pod, writes::if_found};
 
 /// The pods that need a volume, by node name.
 type PodsByNode = BTreeMap<String, Vec<Arc<Pod>>>;
@@ -46,7 +46,8 @@ enum Listing {
 }
 
 impl Controller {
-    /// Returns the time until the next timeout, if one is running.
+    /// Returns the time until the next timeout, if one is running. A failure on one node does not affect the
+    /// others, and is returned at the end.
     pub(super) async fn apply(
         &self,
         subject: &Subject<'_>,
@@ -64,24 +65,34 @@ impl Controller {
         let volume = usage.volume.as_deref().map_or("", refs::name);
         let is_shared = usage.volume.as_deref().is_some_and(plan::is_shared);
         let world = World { wanted, present, reported, is_shared };
-        let mut waits = Vec::new();
+        let (mut waits, mut outcome) = (Vec::new(), Ok(()));
         for (node, step) in
             plan::plan(&world, host, |node| self.unwanted_for(name, node), limits::UNMOUNT_TIMEOUT)
         {
             let pods = wanted.get(&node).map_or(&[][..], Vec::as_slice);
+            let fail = |why: &str| {
+                let text = format!("AttachVolume.Attach failed for volume {volume:?} : {why}");
+                pods.iter().for_each(|pod| self.recorder.warning(&**pod, "FailedAttachVolume", text.clone()));
+            };
             match step {
-                Step::Attach => self.attach(subject, volume, &node).await?,
+                Step::Attach => {
+                    let created = self.attach(subject, volume, &node).await;
+                    outcome = outcome.and(created.inspect_err(|error| fail(&error_message(error))));
+                }
                 Step::ReportAttached => {
-                    if self.report(subject, &node, Listing::Add).await? {
+                    let reported = self.report(subject, &node, Listing::Add).await;
+                    if matches!(reported, Ok(true)) {
                         let text = format!("AttachVolume.Attach succeeded for volume {volume:?}");
                         pods.iter().for_each(|pod| {
                             self.recorder.normal(&**pod, "SuccessfulAttachVolume", text.clone())
                         });
                     }
+                    outcome = outcome.and(reported.map(drop));
                 }
-                Step::Detach => self.detach(subject, &node).await?,
+                Step::Detach => outcome = outcome.and(self.detach(subject, &node).await),
                 Step::ReportDetached => {
-                    self.report(subject, &node, Listing::Remove).await?;
+                    let reported = self.report(subject, &node, Listing::Remove).await;
+                    outcome = outcome.and(reported.map(drop));
                 }
                 Step::Wait(left) => waits.push(left),
                 Step::MultiAttach(holders) => {
@@ -90,14 +101,12 @@ impl Controller {
                     }
                 }
                 Step::Failed(why) => {
-                    let text = format!("AttachVolume.Attach failed for volume {volume:?} : {why}");
-                    pods.iter()
-                        .for_each(|pod| self.recorder.warning(&**pod, "FailedAttachVolume", text.clone()));
+                    fail(&why);
                     waits.push(limits::ATTACH_TIMEOUT);
                 }
             }
         }
-        Ok(waits.into_iter().min())
+        outcome.map(|()| waits.into_iter().min())
     }
 
     /// Returns how long the volume has been attached to the node without a pod that needs it.

@@ -150,3 +150,15 @@ async fn a_node_that_registers_after_its_pod_gets_the_persistent_volume_of_that_
     let attachment = cluster.wait("the attachment", async |c| c.attachment("n3").await).await;
     assert_eq!(attachment.spec.source.persistent_volume_name.as_deref(), Some("disk"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_attachment_is_reported_to_the_pods_on_every_node() {
+    let cluster = Cluster::only("attachdetach").await.add_disk().await;
+    let shared = json!({"spec": {"accessModes": ["ReadWriteMany"]}});
+    cluster.client.all::<PersistentVolume>().merge("disk", &shared).await.unwrap();
+    cluster.controllers.reject(&["create volumeattachments"]);
+    cluster.create_user("one", "n1").await;
+    cluster.create_user("two", "n2").await;
+    let both = async |c: &Cluster| Some(c.messages("FailedAttachVolume").await).filter(|all| all.len() == 2);
+    assert!(cluster.wait("two events", both).await[0].contains("rejected by the test"));
+}
