@@ -97,7 +97,7 @@ pub(super) enum Step {
     ReportAttached,
     /// Remove the volume from the Node status, then delete the VolumeAttachment.
     Detach,
-    /// Remove the volume from the Node status, because its VolumeAttachment no longer exists.
+    /// Remove the volume from the Node status, because its VolumeAttachment is gone or no longer attached.
     ReportDetached,
     /// Recheck after this time, when an attachment or an unmount times out.
     Wait(Duration),
@@ -129,7 +129,9 @@ pub(super) fn plan(
 ) -> Vec<(String, Step)> {
     // The machine of a deleted Node may still write to the volume, like that of an unready one.
     let deleted = Host { is_using: true, ..Host::default() };
-    let outdated = world.reported.iter().filter(|node| !world.present.contains_key(*node));
+    let outdated = world.reported.iter().filter(|node| {
+        world.present.get(*node).is_none_or(|state| matches!(state, State::Pending(_) | State::Failed(_)))
+    });
     let mut steps: Vec<_> = outdated.map(|node| (node.clone(), Step::ReportDetached)).collect();
     for (node, state) in world.present {
         let found = host(node);

@@ -162,3 +162,17 @@ async fn a_rejected_attachment_is_reported_to_the_pods_on_every_node() {
     let both = async |c: &Cluster| Some(c.messages("FailedAttachVolume").await).filter(|all| all.len() == 2);
     assert!(cluster.wait("two events", both).await[0].contains("rejected by the test"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_that_the_driver_lost_is_removed_from_the_node_status() {
+    let cluster = Cluster::only("attachdetach").await.add_disk().await;
+    cluster.create_user("one", "n1").await;
+    let name = attachments::attachment_name("d", "disk", "n1");
+    cluster.attach("n1").await;
+    for attached in [true, false, true] {
+        cluster.merge_status::<VolumeAttachment>("", &name, json!({"attached": attached})).await;
+        cluster
+            .wait("the status", async |c| (c.is_reported_attached("n1").await == attached).then_some(()))
+            .await;
+    }
+}
