@@ -164,7 +164,7 @@ pub(super) fn plan(
         if world.is_shared || holders.is_empty() {
             holders.push(node.clone());
             steps.push((node.clone(), Step::Attach));
-        } else {
+        } else if holders.iter().any(|holder| world.present.get(holder) != Some(&State::Detaching)) {
             steps.push((node.clone(), Step::MultiAttach(holders.clone())));
         }
     }
@@ -273,7 +273,14 @@ mod tests {
         let held = [("a", State::Attached)];
         check(&["a", "b"], &held, false, host, &[("b", Step::MultiAttach(vec!["a".into()]))]);
         check(&["a", "b"], &held, true, host, &[("b", Step::Attach)]);
-        check(&["b"], &[("a", State::Detaching)], false, host, &[("b", Step::MultiAttach(vec!["a".into()]))]);
+        check(&["b"], &[("a", State::Detaching)], false, host, &[]);
+        check(
+            &["b"],
+            &[("a", State::DetachFailed)],
+            false,
+            host,
+            &[("b", Step::MultiAttach(vec!["a".into()]))],
+        );
         let first = [("a", Step::Attach), ("b", Step::MultiAttach(vec!["a".into()]))];
         check(&["a", "b"], &[], false, host, &first);
     }
