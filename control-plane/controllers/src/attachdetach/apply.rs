@@ -60,7 +60,12 @@ impl Controller {
             .lock()
             .retain(|(of, node), _| of != name || present.contains_key(node) && !wanted.contains_key(node));
         self.refused.lock().retain(|(of, node)| of != name || wanted.contains_key(node));
-        let host = |node: &str| self.nodes.by_name(node).map(|node| Host::of(&node, name));
+        let host = |node: &str| {
+            self.nodes.by_name(node).map(|node| Host::of(&node, name)).or_else(|| {
+                let is_using = attachments::is_in_use(self.deleted_nodes.lock().get(node)?, name);
+                Some(Host { is_using, ..Host::default() })
+            })
+        };
         // A volume that no pod needs is only detached, which requires no PersistentVolume.
         let volume = usage.volume.as_deref().map_or("", refs::name);
         let is_shared = usage.volume.as_deref().is_some_and(plan::is_shared);

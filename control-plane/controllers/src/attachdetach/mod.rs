@@ -79,6 +79,8 @@ struct Controller {
     unwanted: Mutex<HashMap<AttachmentKey, Timestamp>>,
     /// Attachments whose pods have already received a Multi-Attach event.
     refused: Mutex<HashSet<AttachmentKey>>,
+    /// The last state of the deleted Nodes that still had attachments, by name.
+    deleted_nodes: Arc<Mutex<HashMap<String, Arc<Node>>>>,
     /// Per-node locks that serialize Node status writes.
     node_locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
@@ -106,6 +108,7 @@ pub(crate) fn start(context: &Context, _: &Options) {
         usages: Mutex::default(),
         unwanted: Mutex::default(),
         refused: Mutex::default(),
+        deleted_nodes: Arc::default(),
         node_locks: Mutex::default(),
     };
     controller.pods.add_index(pods::BY_CLAIM, pods::claims);
@@ -178,7 +181,17 @@ fn listen(controller: &Controller, queue: &Queue<String>) {
     });
     controller.nodes.on_change({
         let (queue, present, pods) = (queue.clone(), controller.attachments.clone(), controller.pods.clone());
+        let deleted = Arc::clone(&controller.deleted_nodes);
         move |change| {
+            match (&change.old, &change.new) {
+                (Some(old), None) => {
+                    let mut deleted = deleted.lock();
+                    deleted.insert(refs::name(&**old).to_owned(), Arc::clone(old));
+                    deleted.retain(|name, _| present.index_len(BY_NODE, name) > 0);
+                }
+                (None, Some(new)) => drop(deleted.lock().remove(refs::name(&**new))),
+                (Some(_), Some(_)) | (None, None) => {}
+            }
             let states = [&change.old, &change.new].map(|node| node.as_deref().map(relevant_state));
             if states[0] == states[1] {
                 return;

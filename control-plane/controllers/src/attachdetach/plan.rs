@@ -119,7 +119,7 @@ pub(super) struct World<'a> {
     pub(super) is_shared: bool,
 }
 
-/// Returns the step for each node. `host` looks up an existing node, and `unwanted` returns the time since a
+/// Returns the step for each node. `host` looks up a node, and `unwanted` returns the time since a
 /// pod on a node last needed the volume.
 pub(super) fn plan(
     world: &World<'_>,
@@ -127,7 +127,7 @@ pub(super) fn plan(
     unwanted: impl Fn(&str) -> Duration,
     unmount_timeout: Duration,
 ) -> Vec<(String, Step)> {
-    // The machine of a deleted Node may still write to the volume, like that of an unready one.
+    // Without its last status, assume that the machine of a deleted Node may still write to the volume.
     let deleted = Host { is_using: true, ..Host::default() };
     let outdated = world.reported.iter().filter(|node| {
         world.present.get(*node).is_none_or(|state| matches!(state, State::Pending(_) | State::Failed(_)))

@@ -176,3 +176,18 @@ async fn a_volume_that_the_driver_lost_is_removed_from_the_node_status() {
             .await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_node_keeps_only_the_volumes_that_it_last_used() {
+    for in_use in [vec![], vec![VOLUME]] {
+        let cluster = Cluster::only("attachdetach").await.add_disk().await;
+        cluster.create_user("one", "n1").await;
+        cluster.attach("n1").await;
+        cluster.merge_status::<Node>("", "n1", json!({"volumesInUse": in_use})).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        cluster.client.all::<Node>().delete("n1").await.unwrap();
+        cluster.end_pod("one").await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(cluster.attachment("n1").await.is_none(), in_use.is_empty());
+    }
+}
