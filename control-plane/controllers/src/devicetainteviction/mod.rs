@@ -26,6 +26,7 @@ use crate::{
     catalog::READ,
     limits,
     pods::{self, Pod},
+    resourceclaim,
 };
 
 /// Index of ResourceSlices and ResourceClaims, keyed by `driver/pool`.
@@ -135,11 +136,14 @@ impl Reconcile for Controller {
                     next = After::Delay(limits::TAINTED_BINDING_RECHECK);
                     continue;
                 }
+                if !resourceclaim::uses(&pod, &claim) {
+                    continue;
+                }
                 if let Err(error) = self.evict(&pod).await {
                     result = Err(error);
                     continue;
                 }
-                for (_, rule) in rules.iter().filter(|(at, _)| *at <= clock::now()) {
+                for (_, rule) in &rules {
                     self.evictions.count(rule);
                 }
             }

@@ -21,6 +21,7 @@ use super::{BY_POOL, Controller, plan, pool_of};
 use crate::{
     limits,
     pods::{self, Pod},
+    resourceclaim,
 };
 
 const IN_PROGRESS: &str = "EvictionInProgress";
@@ -155,7 +156,7 @@ impl Reporter {
                 };
                 if pods::node_name(&pod).is_empty() {
                     impact.awaits_binding = true;
-                } else {
+                } else if resourceclaim::uses(&pod, &claim) {
                     impact.pods.insert((namespace.to_owned(), consumer.name.clone()));
                 }
             }

@@ -10,6 +10,7 @@ mod plan;
 use client::{Context, Informer, ObjectKey, Permissions, Written, refs};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 
+pub(crate) use self::plan::uses;
 use crate::{Options, catalog::READ, pods::Pod};
 
 /// Index of pods by the ResourceClaims that they use.

@@ -30,6 +30,17 @@ pub(super) fn claim_name<'a>(pod: &'a Pod, wanted: &'a PodResourceClaim) -> Opti
     wanted.resource_claim_name.as_deref().or_else(|| recorded_claim_name(pod, wanted)?)
 }
 
+/// Returns whether the pod names the claim, and owns it if it was generated.
+pub(crate) fn uses(pod: &Pod, claim: &ResourceClaim) -> bool {
+    let (name, is_owned) = (refs::name(claim), refs::is_controlled_by(&claim.metadata, refs::uid(pod)));
+    let names_it = |wanted: &PodResourceClaim| {
+        claim_name(pod, wanted) == Some(name) && (is_owned || wanted.resource_claim_name.is_some())
+    };
+    let extended = pod.status.as_ref().and_then(|status| status.extended_resource_claim_status.as_ref());
+    pod_claims(pod).iter().any(names_it)
+        || is_owned && extended.is_some_and(|one| one.resource_claim_name == name)
+}
+
 /// Returns the generated claim's name from the pod status. `Some(None)` means that no claim is needed.
 fn recorded_claim_name<'a>(pod: &'a Pod, wanted: &PodResourceClaim) -> Option<Option<&'a str>> {
     let statuses = pod.status.as_ref()?.resource_claim_statuses.as_ref()?;

@@ -217,3 +217,26 @@ async fn a_quota_for_an_extended_resource_counts_pods_and_claims() {
     cluster.api::<ResourceClaim>().delete("c").await.unwrap();
     usage_becomes("1").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_users_of_a_claim_are_evicted_and_they_count_for_every_rule() {
+    let cluster = with_consumers(&["p"]).await;
+    let user = cluster.api::<Pod>().get("p").await.unwrap();
+    let stranger = cluster.add::<Pod>("q", json!({"nodeName": "p", "containers": []})).await;
+    let consumers = [user, stranger]
+        .map(|pod| json!({"resource": "pods", "name": pod.metadata.name, "uid": pod.metadata.uid}));
+    cluster.merge_status::<ResourceClaim>("ns", "c", json!({"reservedFor": consumers})).await;
+    let later = client::clock::whole_seconds(client::clock::now() + jiff::SignedDuration::from_hours(1));
+    for (name, added) in [("later", Some(later)), ("now", None)] {
+        let taint = json!({"key": "hot", "effect": "NoExecute", "timeAdded": added});
+        let spec = json!({"deviceSelector": {}, "taint": taint});
+        cluster.create::<DeviceTaintRule>(json!({"metadata": {"name": name}, "spec": spec})).await;
+    }
+    tokio::time::sleep(std::time::Duration::from_secs(20)).await;
+    assert_eq!(
+        cluster.pods().await.iter().map(client::refs::is_terminating).collect::<Vec<_>>(),
+        [true, false]
+    );
+    let rule = cluster.client.all::<DeviceTaintRule>().get("later").await.unwrap();
+    assert_eq!(rule.status.unwrap().conditions.unwrap()[0].reason, "Completed");
+}
