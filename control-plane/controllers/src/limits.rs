@@ -187,8 +187,8 @@ pub const POD_CERTIFICATE_REQUEST_AGE_MAX: Duration = Duration::from_secs(15 * 6
 pub const TAINT_RULE_STATUS_PERIOD: Duration = Duration::from_secs(10);
 /// How often an unbound pod that holds a tainted device is checked. It is evicted once it is bound.
 pub(crate) const TAINTED_BINDING_RECHECK: Duration = Duration::from_secs(2);
-/// Maximum concurrent storage version migrations.
-pub const MIGRATIONS_MAX: usize = 2;
+/// Maximum concurrent storage version migrations, as upstream.
+pub const MIGRATIONS_MAX: usize = 5;
 /// List page size for a migration. Only metadata is read.
 pub const MIGRATION_PAGE: u32 = 500;
 /// Maximum concurrent writes per migration. Kept low to avoid starving other writers.

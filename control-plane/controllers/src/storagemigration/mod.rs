@@ -7,6 +7,8 @@
 
 mod plan;
 
+use std::sync::Arc;
+
 use api::{
     Reason, Status,
     discovery::ApiResource,
@@ -45,11 +47,23 @@ pub(crate) fn start(context: &Context, _: &Options) {
     discovery::when_served::<Migration>(context, |context| {
         let migrator = Migrator { client: context.client.clone(), migrations: context.informers.get() };
         context
+            .controller("storage-version-migration-start")
+            .reconciles(&migrator.migrations)
+            .run_fn(mark_running);
+        context
             .controller("storage-version-migrator")
             .reconciles(&migrator.migrations)
             .workers(limits::MIGRATIONS_MAX)
             .run(migrator);
     });
+}
+
+/// Sets the `Running` condition at once, although the migration may wait for its resource or for a worker.
+async fn mark_running(migration: Arc<Migration>, context: Context) -> Result<After, Error> {
+    if !plan::is_finished(&migration) && !plan::is_running(&migration) {
+        context.client.update_status(&plan::in_state(&migration, &State::Running, &clock::time())).await?;
+    }
+    Ok(After::Change)
 }
 
 #[async_trait]
@@ -104,7 +118,8 @@ impl Migrator {
         let began_at = match plan::began_at(migration) {
             Some(revision) => revision,
             None => {
-                let mut running = plan::in_state(migration, &State::Running, &clock::time());
+                let latest = self.unfinished(refs::name(migration), Some(refs::uid(migration))).await?;
+                let Some(mut running) = latest else { return Ok(State::Running) };
                 running.status.get_or_insert_default().resource_version = Some(page.resource_version.clone());
                 self.client.update_status(&running).await?;
                 u64::MAX

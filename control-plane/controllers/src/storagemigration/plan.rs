@@ -17,8 +17,16 @@ pub(super) enum State {
 }
 
 pub(super) fn is_finished(migration: &Migration) -> bool {
+    has_condition(migration, "Succeeded") || has_condition(migration, "Failed")
+}
+
+pub(super) fn is_running(migration: &Migration) -> bool {
+    has_condition(migration, "Running")
+}
+
+fn has_condition(migration: &Migration, kind: &str) -> bool {
     let mut conditions = migration.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|one| one.status == "True" && matches!(one.type_.as_str(), "Succeeded" | "Failed"))
+    conditions.any(|one| one.status == "True" && one.type_ == kind)
 }
 
 /// Returns the revision at which the migration started, if it has.

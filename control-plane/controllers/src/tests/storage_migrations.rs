@@ -25,3 +25,13 @@ async fn a_migrated_definition_has_one_stored_version() {
     let stored: Value = serde_json::from_slice(&cluster.objects.get(&target).await.unwrap()).unwrap();
     assert_eq!(stored["status"]["storedVersions"], json!(["v2"]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_migration_that_waits_for_its_resource_is_running() {
+    let cluster = Cluster::only("storage-version-migrator-controller").await;
+    let spec = json!({"resource": {"group": "example.com", "resource": "things"}});
+    cluster.create::<Migration>(json!({"metadata": {"name": "m"}, "spec": spec})).await;
+    let conditions =
+        async |c: &Cluster| c.client.all::<Migration>().get("m").await.unwrap().status?.conditions;
+    assert_eq!(cluster.wait("a condition", conditions).await[0].type_, "Running");
+}
