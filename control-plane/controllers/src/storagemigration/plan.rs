@@ -48,7 +48,11 @@ pub(super) fn storage_version(definition: &Value) -> Option<&str> {
 
 /// Returns whether a write error is permanent, such as a policy denial.
 pub(super) fn is_final(refusal: &Status) -> bool {
-    matches!(refusal.code, 400 | 403 | 405 | 413 | 415 | 422)
+    match refusal.code {
+        // From the server itself, these mean that the object or its resource is gone, or that leadership was lost.
+        404 | 409 => refusal.is_from_webhook() && refusal.details.is_none(),
+        code => (400..500).contains(&code) && code != 429,
+    }
 }
 
 /// Extracts the continue token from the error that is returned when a list's revision has been compacted. The
@@ -115,5 +119,16 @@ mod tests {
     fn expired_list_resumes_with_the_continue_token() {
         assert_eq!(token_after_expiry(&Status::expired("old").with_continue("t")).as_deref(), Some("t"));
         assert_eq!(token_after_expiry(&Status::internal("down")), None);
+    }
+
+    #[test]
+    fn a_denial_fails_the_migration_unless_it_is_transient() {
+        for (code, expect) in [(401, true), (404, true), (409, true), (429, false), (500, false)] {
+            let mut denial = Status::bad_request("admission webhook \"w\" denied the request");
+            denial.code = code;
+            assert_eq!(is_final(&denial), expect, "{code}");
+        }
+        let hooks = client::typed::resource_of::<Migration>().group_resource();
+        assert!(!is_final(&Status::not_found(&hooks, "webhook")) && !is_final(&Status::no_such_resource()));
     }
 }
