@@ -112,7 +112,7 @@ pub const NEIGHBOR_ASSIGNMENTS: usize = 100;
 pub const POD_GC_PERIOD: Duration = Duration::from_secs(20);
 /// How long a node must be missing before its pods are deleted. Matches upstream's quarantine period.
 pub const NODE_GONE_QUARANTINE: Duration = Duration::from_secs(40);
-/// Delay before an unresolved owner is looked up again, in case a cache was stale.
+/// Delay before an unresolved or uncached owner is looked up again.
 pub const OWNER_RECHECK: Duration = Duration::from_secs(30);
 /// How long a new garbage collector waits for custom resource caches before completing foreground deletions
 /// without them.

@@ -2,6 +2,7 @@
 
 use api::{
     Reason, Status,
+    discovery::ApiResource,
     objects::{PatchType, Target},
 };
 use bytes::Bytes;
@@ -33,21 +34,17 @@ impl Controller {
             return Ok(After::Change);
         }
         let mut owners = Vec::new();
-        let mut unresolved = false;
+        let mut needs_recheck = false;
         for owner in meta.owner_references.iter().flatten() {
-            let state = self.state_of(meta, owner).await?;
+            let cached = self.cached_state(meta, owner);
+            let state = if cached.is_some() { cached } else { self.live_state(meta, owner).await? };
+            // No cache may ever report the deletion of an owner that only the API has.
+            needs_recheck |= cached.is_none() && state != Some(plan::Owner::Absent);
             if state == Some(plan::Owner::Absent) || item.key.namespace.is_empty() {
                 self.report_elsewhere(item, meta, owner);
             }
-            match state {
-                Some(state) => owners.push((owner, state)),
-                // The owner's kind is not in discovery, but may appear later. Assume that the owner exists,
-                // and check again.
-                None => {
-                    unresolved = true;
-                    owners.push((owner, plan::Owner::Solid));
-                }
-            }
+            // If the owner's kind is not in discovery, it may appear later. Assume that the owner exists.
+            owners.push((owner, state.unwrap_or(plan::Owner::Solid)));
         }
         let has_dependents = owners.iter().any(|(_, state)| *state == plan::Owner::Waiting)
             && !self.graph.dependents(meta.uid.as_deref().unwrap_or("")).is_empty();
@@ -56,7 +53,7 @@ impl Controller {
             plan::Verdict::Unlink(uids) => self.unlink(item, meta, &uids).await?,
             plan::Verdict::Delete(propagation) => self.delete(item, meta, propagation).await?,
         }
-        Ok(if unresolved { After::Delay(limits::OWNER_RECHECK) } else { After::Change })
+        Ok(if needs_recheck { After::Delay(limits::OWNER_RECHECK) } else { After::Change })
     }
 
     /// Deletes an object unless its owners have changed since it was read, for example by an orphan deletion.
@@ -79,24 +76,30 @@ impl Controller {
         }
     }
 
-    /// Returns the owner's state, or `None` if its kind is unknown. The cache can confirm that an owner
-    /// exists, but only the API can confirm its absence.
-    async fn state_of(
+    /// Returns the owner's state if it needs no request. The cache can confirm that an owner exists, but only the
+    /// API can confirm its absence.
+    fn cached_state(&self, meta: &ObjectMeta, owner: &OwnerReference) -> Option<plan::Owner> {
+        let kind = self.graph.kind_of(owner)?;
+        let item = owner_item(&kind, meta, owner);
+        if kind.namespaced && item.key.namespace.is_empty() {
+            // A cluster-scoped object cannot have a namespaced owner, so the reference is ignored.
+            return Some(plan::Owner::Solid);
+        }
+        let cached = self.graph.get(&item).filter(|o| o.bare().uid.as_ref() == Some(&owner.uid))?;
+        Some(existing_owner(cached.bare()))
+    }
+
+    /// Reads the owner's state from the API. Returns `None` if its kind is unknown.
+    async fn live_state(
         &self,
         meta: &ObjectMeta,
         owner: &OwnerReference,
     ) -> Result<Option<plan::Owner>, Error> {
         let Some(kind) = self.graph.kind_of(owner) else { return Ok(None) };
-        let namespace = if kind.namespaced { meta.namespace.as_deref().unwrap_or("") } else { "" };
-        if kind.namespaced && namespace.is_empty() {
-            // A cluster-scoped object cannot have a namespaced owner, so the reference is ignored.
-            return Ok(Some(plan::Owner::Solid));
-        }
-        let item =
-            Item { resource: kind.resource.clone(), key: client::ObjectKey::new(namespace, &owner.name) };
-        let cached = self.graph.get(&item).filter(|o| o.bare().uid.as_ref() == Some(&owner.uid));
-        if let Some(cached) = cached {
-            return Ok(Some(existing_owner(cached.bare())));
+        let item = owner_item(&kind, meta, owner);
+        if kind.namespaced && item.key.namespace.is_empty() {
+            // The kind has just appeared in discovery.
+            return Ok(None);
         }
         match self.client.objects().get(&target(&item)).await {
             Ok(body) => {
@@ -219,6 +222,11 @@ impl Controller {
 
 fn target(item: &Item) -> Target {
     Target::new(item.resource.clone(), &item.key.namespace, &item.key.name)
+}
+
+fn owner_item(kind: &ApiResource, dependent: &ObjectMeta, owner: &OwnerReference) -> Item {
+    let namespace = if kind.namespaced { dependent.namespace.as_deref().unwrap_or("") } else { "" };
+    Item { resource: kind.resource.clone(), key: client::ObjectKey::new(namespace, &owner.name) }
 }
 
 fn existing_owner(meta: &ObjectMeta) -> plan::Owner {

@@ -393,3 +393,19 @@ async fn a_quota_takes_effect_although_one_of_its_resources_cannot_be_listed() {
         cluster.wait("a status", async |c| c.api::<ResourceQuota>().get("q").await.unwrap().status).await;
     assert_eq!(json!(status), json!({"hard": hard, "used": {"secrets": "0"}}));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_deletion_of_an_owner_that_is_not_cached_is_noticed() {
+    use k8s_openapi::api::core::v1::Event;
+
+    let cluster = Cluster::only("garbagecollector").await;
+    let owner = json!({"metadata": {"name": "owner", "namespace": "ns"}, "involvedObject": {}});
+    let owners = [client::refs::controller_reference(&cluster.create::<Event>(owner).await)];
+    cluster
+        .create::<ConfigMap>(json!({"metadata": {"name": "c", "namespace": "ns", "ownerReferences": owners}}))
+        .await;
+    sleep(2 * limits::OWNER_RECHECK).await;
+    cluster.api::<ConfigMap>().get("c").await.unwrap();
+    cluster.api::<Event>().delete("owner").await.unwrap();
+    cluster.gone::<ConfigMap>("ns", "c").await;
+}
