@@ -11,7 +11,7 @@ use api::quantity::Quantity;
 
 use crate::limits::CALL_COST_MAX;
 use crate::notation::semver;
-use crate::types::{Form, Schema};
+use crate::types::{ANY, Form, Schema};
 use crate::value::{Failure, Map, Opaque, Value};
 use crate::{Bindings, Budget, CompileError, Environment, EvaluationError, Expression, Type};
 
@@ -53,7 +53,7 @@ pub struct Device<'a> {
 pub struct Selector(Expression);
 
 impl Selector {
-    /// Compiles a selector. The result type must be `bool` or `dyn`, because attribute types are known only
+    /// Compiles a selector. The result type must be `bool` or `any`, because attribute types are known only
     /// at runtime.
     pub fn compile(text: &str) -> Result<Self, CompileError> {
         let mut environment = Environment::new().with_bind().variable("device", device_type());
@@ -61,7 +61,7 @@ impl Selector {
         environment.small_patterns = true;
         let expression = Expression::compile(text, &environment, &Type::Dyn)?;
         match expression.result_type() {
-            Type::Bool | Type::Dyn => Ok(Self(expression)),
+            Type::Bool | Type::Named(ANY) => Ok(Self(expression)),
             other => {
                 Err(CompileError::ResultType { wanted: format!("bool or the unknown type, not {other}") })
             }
@@ -138,7 +138,7 @@ fn device_type() -> Type {
     let fields = [
         ("driver", sized(Form::Text, DRIVER_BYTES_MAX)),
         ("allowMultipleAllocations", sized(Form::Boolean, 1)),
-        ("attributes", map(map(sized(Form::Plain(Type::Dyn), VALUE_BYTES_MAX)))),
+        ("attributes", map(map(sized(Form::Plain(Type::Named(ANY)), VALUE_BYTES_MAX)))),
         ("capacity", map(map(sized(Form::Plain(Type::Named("kubernetes.Quantity")), 1)))),
     ];
     Type::record("kubernetes.DRADevice", fields.map(|(name, of)| (name.to_owned(), Type::Schema(of))))
@@ -177,6 +177,10 @@ mod tests {
             ("device.capacity['gpu.example.com'].memory.compareTo(quantity('32Gi')) >= 0", true),
             ("cel.bind(gpu, device.attributes['gpu.example.com'], gpu.healthy && gpu.model == 'a100')", true),
             ("has(device.attributes['other.com'].model)", false),
+            ("device.attributes['other.com'].?healthy.orValue(false)", false),
+            ("cel.bind(gpu, device.attributes['gpu.example.com'], gpu['healthy'])", true),
+            ("device.driver == '' ? false : device.attributes['gpu.example.com'].healthy", true),
+            ("device.attributes['example.com'].numa + 1 in [1, 2]", true),
             ("'other.com' in device.attributes", false),
             ("device.attributes.exists(domain, 'numa' in device.attributes[domain])", true),
         ] {
@@ -187,6 +191,8 @@ mod tests {
     #[test]
     fn invalid_selectors_report_errors() {
         for (text, part) in [
+            ("dyn(true)", "must evaluate to bool or the unknown type, not dyn"),
+            ("device.attributes['a.com'].b.all(c, c == 1)", "cannot be range of a comprehension"),
             ("device.drivr == ''", "undefined field 'drivr'"),
             ("device.driver", "must evaluate to bool or the unknown type, not string"),
             ("device.attributes['other.com'].model == 'a'", "no such key: model"),

@@ -12,7 +12,7 @@ use unify::{Inference, is_as_general};
 use crate::environment::Environment;
 use crate::library::{Overload, Row};
 use crate::syntax::{Fold, Id, Issue, Kind, Literal, Node, Tree, qualified};
-use crate::types::Type;
+use crate::types::{ANY, Type};
 use crate::value::Patterns;
 
 /// The type checker's results for each node of the syntax tree.
@@ -159,6 +159,7 @@ impl Checker<'_> {
                     Type::Error
                 }
             },
+            Type::Dyn | Type::Named(ANY) | Type::Error => Type::Dyn,
             Type::Named(name) => self.record_field(name, field).unwrap_or_else(|| {
                 self.fault(id, format!("undefined field '{field}'"));
                 Type::Error
@@ -167,7 +168,6 @@ impl Checker<'_> {
                 self.inference.assignable(&Type::Dyn, &target);
                 Type::Dyn
             }
-            Type::Dyn | Type::Error => Type::Dyn,
             other => {
                 self.fault(id, format!("type '{other}' does not support field selection"));
                 Type::Dyn
@@ -191,7 +191,7 @@ impl Checker<'_> {
         let of = self.type_of(node);
         match &of {
             Type::Optional(inner) if optional => inner[0].clone(),
-            Type::Dyn | Type::Error => of,
+            Type::Dyn | Type::Named(ANY) | Type::Error => of,
             _ if optional => {
                 self.mismatch(node.id, &Type::optional(of.clone()), &of);
                 Type::Error

@@ -1,7 +1,7 @@
 //! Type inference by unification. For example, `[] + [1]` resolves the element type of `[]` to `int`.
 
 use crate::limits::{INFERENCE_STEPS_MAX, TYPE_DEPTH_MAX};
-use crate::types::Type;
+use crate::types::{ANY, Type};
 
 /// The first ID for inference variables. Lower IDs are the type parameters of signatures.
 const FIRST: u32 = 26;
@@ -125,9 +125,9 @@ impl Inference {
             return self.substitute(b, a, depth).0;
         }
         match (a, b) {
-            (Type::Dyn | Type::Error, _) | (_, Type::Dyn | Type::Error) | (Type::Type(_), Type::Type(_)) => {
-                true
-            }
+            (Type::Dyn | Type::Named(ANY) | Type::Error, _)
+            | (_, Type::Dyn | Type::Named(ANY) | Type::Error)
+            | (Type::Type(_), Type::Type(_)) => true,
             (Type::Null, other) | (other, Type::Null) => is_nullable(other),
             (Type::List(a), Type::List(b))
             | (Type::Map(a), Type::Map(b))
@@ -184,8 +184,8 @@ fn is_nullable(of: &Type) -> bool {
 /// Whether `a` is at least as general as `b`.
 pub(super) fn is_as_general(a: &Type, b: &Type) -> bool {
     match (a, b) {
-        (Type::Dyn | Type::Variable(_), _) | (Type::Type(_), Type::Type(_)) => true,
-        (_, Type::Dyn | Type::Variable(_)) => false,
+        (Type::Dyn | Type::Named(ANY) | Type::Variable(_), _) | (Type::Type(_), Type::Type(_)) => true,
+        (_, Type::Dyn | Type::Named(ANY) | Type::Variable(_)) => false,
         (Type::List(a), Type::List(b))
         | (Type::Map(a), Type::Map(b))
         | (Type::Optional(a), Type::Optional(b)) => a.iter().zip(&**b).all(|(a, b)| is_as_general(a, b)),

@@ -8,7 +8,7 @@ use super::call::{self, Operand};
 use super::{Cost, LIST, MAP, RECORD, Range};
 use crate::check::Checked;
 use crate::syntax::{Call, Entry, Fold, Id, Kind, Literal, Node};
-use crate::types::{Form, Schema, Type};
+use crate::types::{ANY, Form, Schema, Type};
 
 /// Where a value comes from in the schema.
 #[derive(Clone, Debug, Default)]
@@ -128,7 +128,9 @@ impl Estimator<'_> {
         self.places[id] = self.child_origin(&place, |schema| match &schema.form {
             Form::Object(object) => object.field(field),
             // Upstream treats the size of `map.key` as unknown, except for device attributes.
-            Form::Map { values } if matches!(values.form, Form::Plain(Type::Dyn)) => Some(values.clone()),
+            Form::Map { values } if matches!(values.form, Form::Plain(Type::Dyn | Type::Named(ANY))) => {
+                Some(values.clone())
+            }
             _ => None,
         });
         let costs = matches!(self.checked.types[operand.id], Type::Map(_) | Type::Object(_) | Type::Named(_));

@@ -74,6 +74,9 @@ impl std::ops::Deref for Parameters {
     }
 }
 
+/// The name of the `any` type. It matches every type, as `dyn` does, but cannot be iterated.
+pub(crate) const ANY: &str = "google.protobuf.Any";
+
 impl Type {
     /// The type of the authorizer in admission policies.
     pub const AUTHORIZER: Self = Self::Named("kubernetes.authorization.Authorizer");
