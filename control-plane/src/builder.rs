@@ -438,7 +438,7 @@ impl Builder {
             )));
         }
         let joined = match &self.replicas {
-            Some(replicas) => replicas.prepare(options.operations()).await?,
+            Some(replicas) => join::replicas::prepare(replicas, options.operations()).await?,
             None => options.operations(),
         };
         let joined = join::server::prepare(joined, invitation).await?;

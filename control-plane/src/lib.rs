@@ -110,11 +110,11 @@ pub use controllers::NodeEviction;
 pub use operations::{
     Peer, PodEncryption,
     files::{FileError, write_private},
-    join::replicas::Replicas,
     lineage::Error as LineageError,
     settings::{CloudProvider, Component, InvalidSetting},
 };
 pub use registry::{Apis, Caller};
+pub use store::Replicas;
 
 #[cfg(feature = "kube")]
 pub use kube;
@@ -143,10 +143,10 @@ pub mod admin {
     pub use operations::ClusterAdmin;
     pub use operations::join::{
         Error, Token,
-        replicas::InvalidReplicas,
         server::{ServerSummary, Servers},
         tokens::{Role, TokenSummary},
     };
+    pub use store::InvalidReplicas;
 }
 
 /// Plugins that mutate or reject writes. They run after the built-in plugins, and before policies and webhooks.

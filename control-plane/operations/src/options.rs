@@ -7,7 +7,7 @@ use std::{
 
 use api::Cidrs;
 use client::grpc::ClientTls;
-use serde::{Deserialize, Serialize};
+pub use store::Peer;
 
 use crate::{
     PodEncryption,
@@ -16,16 +16,6 @@ use crate::{
 
 /// Default name of the server that creates a cluster.
 pub const DEFAULT_SERVER_NAME: &str = "server-1";
-
-/// An initial member of the store.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Peer {
-    /// Member name.
-    pub name: String,
-    /// Peer URL, `https://host:port`.
-    pub url: String,
-}
 
 /// Server configuration. See the same-named fields of `kontiki::Options` for details.
 #[derive(Clone, Debug)]

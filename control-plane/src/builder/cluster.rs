@@ -81,8 +81,7 @@ impl Builder {
             return Ok(Member { name: options.name.clone(), peer_url });
         };
         let is_named = self.name.is_some() || options.name != operations::DEFAULT_SERVER_NAME;
-        let own =
-            replicas.peer(if is_named { options.name.as_str() } else { "" }).map_err(join::Error::from)?;
+        let own = join::replicas::peer(replicas, if is_named { options.name.as_str() } else { "" })?;
         Ok(Member { name: own.name.clone(), peer_url: own.url.clone() })
     }
 }

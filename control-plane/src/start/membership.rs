@@ -49,7 +49,8 @@ pub(super) fn serve(wiring: &Wiring<'_>, server: &apiserver::Server) -> Option<A
     let members = Members { options: this.clone(), registry: registry.clone(), member, store };
     server.serve_membership(Box::new(members.clone()));
     if let Some(replicas) = plan.replicas.clone() {
-        let admitting = wiring.stop().run_until_cancelled_owned(replicas.admit(members.clone()));
+        let admitting =
+            wiring.stop().run_until_cancelled_owned(join::replicas::admit(replicas, members.clone()));
         let admitting = admitting.map(|result| result.unwrap_or(Ok(())).map_err(Error::from));
         tasks.spawn_essential("replica admission", admitting);
     }

@@ -1,9 +1,6 @@
 //! Errors from joining and leaving a cluster.
 
-use std::{
-    net::{IpAddr, SocketAddr},
-    path::PathBuf,
-};
+use std::{net::IpAddr, path::PathBuf};
 
 use super::address::AddressLost;
 use crate::files::FileError;
@@ -59,10 +56,20 @@ pub enum Error {
     Identity(#[from] crate::identity::Mismatch),
     /// The list of peers or the shared secret is invalid.
     #[error(transparent)]
-    Replicas(#[from] super::replicas::InvalidReplicas),
-    /// A replica cannot bind its peer port.
-    #[error("cannot listen for peers at {0}")]
-    Listen(SocketAddr, #[source] std::io::Error),
+    Replicas(#[from] store::InvalidReplicas),
+    /// This replica name is not a valid server name.
+    #[error("the replica name {0:?} is not a lower-case DNS name")]
+    ReplicaName(String),
+    /// The host in this server's peer URL does not resolve to an address in the service CIDR's IP family.
+    #[error("cannot resolve this server's host name {0}; correct its peer URL or set `advertise`")]
+    Unresolved(String),
+    /// A replica cannot wait for its peers, usually because it cannot bind its peer port.
+    #[error(transparent)]
+    Formation(store::Error),
+    /// The leader admitted a replica with a malformed message.
+    #[error("cannot parse the leader's response: {0}")]
+    #[doc(hidden)]
+    Welcome(serde_json::Error),
     /// A replica cannot read or record which cluster its data directory belongs to.
     #[error(transparent)]
     Lineage(#[from] crate::lineage::Error),

@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use api::{Reason, Status};
-use async_recursion::async_recursion as boxed;
 use async_trait::async_trait;
 use proto::etcd::etcdserverpb::{self as pb, cluster_client::ClusterClient};
 use registry::Registry;
@@ -153,24 +152,8 @@ impl apiserver::membership::Membership for Members {
 }
 
 impl Members {
-    /// Adds a store member for a replica without data. Removes the replica's `previous` member, whose Raft
-    /// voting state was lost.
-    #[boxed]
-    pub(super) async fn replace(&self, previous: Option<u64>, peer: &Peer) -> Result<JoinResponse, Status> {
-        let mut others = self.members().await?;
-        others.retain(|member| Some(member.id) != previous);
-        is_new(&others, &peer.name, &peer.url)?;
-        let mut store = ClusterClient::new(self.store.clone());
-        if let Some(id) = previous {
-            store.member_remove(pb::MemberRemoveRequest { id }).await.map_err(of_store)?;
-        }
-        let added = pb::MemberAddRequest { peer_ur_ls: vec![peer.url.clone()], ..Default::default() };
-        store.member_add(added).await.map_err(of_store)?;
-        info!(replica = peer.name, is_replacement = previous.is_some(), "admitted a replica");
-        self.admission(&peer.name, &peer.url).await
-    }
-
-    async fn admission(&self, name: &str, peer_url: &str) -> Result<JoinResponse, Status> {
+    /// Returns the response for a server whose member has been added.
+    pub(super) async fn admission(&self, name: &str, peer_url: &str) -> Result<JoinResponse, Status> {
         let started = self.members().await?.into_iter().filter(|member| !member.name.is_empty());
         let mut peers: Vec<Peer> =
             started.map(|member| Peer { url: member.peer_ur_ls.concat(), name: member.name }).collect();

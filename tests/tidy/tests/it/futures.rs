@@ -30,7 +30,7 @@ const ENTRANCES: &[&str] = &[
     "control-plane/operations/src/cluster_admin.rs",
     "control-plane/operations/src/join/clusterset.rs",
     "control-plane/operations/src/join/node.rs",
-    "control-plane/operations/src/join/replicas/mod.rs",
+    "control-plane/operations/src/join/replicas.rs",
     "control-plane/operations/src/join/server.rs",
     "control-plane/operations/src/join/tokens.rs",
     "control-plane/src/roles.rs",

@@ -108,7 +108,6 @@ const RULES: &[Rule] = &[
         allowed: &[
             "proto/support/tls-verifier/",
             // Replicas trust one derived key, in certificates that they generate themselves.
-            "control-plane/operations/src/join/replicas/channel.rs",
             "store/src/replicas/channel.rs",
             "tests/",
             "/tests.rs",
