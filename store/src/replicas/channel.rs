@@ -19,7 +19,7 @@ use super::keys;
 use crate::limits::REPLICA_MESSAGE_BYTES_MAX;
 
 /// The name in the certificate, also used as the key derivation label.
-const NAME: &str = "replicas.kontiki.io";
+pub(super) const NAME: &str = "replicas.kontiki.io";
 
 pub(super) struct Credentials {
     connector: TlsConnector,

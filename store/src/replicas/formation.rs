@@ -261,9 +261,10 @@ mod tests {
 
     #[test]
     fn a_namesake_in_another_deployment_is_not_a_peer() {
-        let peer = |url: &str| Peer { name: "a".into(), url: url.into() };
-        let status =
-            Status { name: "a".into(), peers: vec![peer("https://a.test:1")], allows_creation: true };
+        let peer = |url: &str| Peer::new("a", url);
+        // Every version sends this format.
+        let status = r#"{"name":"a","peers":[{"name":"a","url":"https://a.test:1"}],"allowsCreation":true}"#;
+        let status: Status = serde_json::from_str(status).unwrap();
         assert!(status.is_from(&peer("https://a.test:1")));
         assert!(!status.is_from(&peer("https://a.production:1")));
     }

@@ -39,3 +39,17 @@ pub(super) fn peer_tls(secret: &str, host: &str) -> Result<Tls, rcgen::Error> {
     let cert_pem = params("replica", &[host])?.signed_by(&key, &ca)?.pem();
     Ok(Tls { cert_pem, key_pem: key.serialize_pem(), ca_pem: Some(ca.pem()), ..Tls::default() })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_version_derives_the_same_keys() {
+        for (label, end) in
+            [(super::super::channel::NAME, 0x2e0a_8f69_65a3_5786_u64), (PEER_CA, 0x36ea_ae81_63f8_86f2)]
+        {
+            assert!(derive("secret", label).secret_der().ends_with(&end.to_be_bytes()), "{label}");
+        }
+    }
+}
