@@ -6,6 +6,7 @@ mod backup;
 mod controller;
 mod json;
 mod process;
+mod replicas;
 mod scheduler;
 mod simulation;
 
@@ -49,6 +50,7 @@ fn main() -> Result {
         };
     // Run the simulation first, because it starts a child process that runs `main` again up to this point.
     check("simulation", &simulation::the_controller_survives_one_seed);
+    check("replicas", &replicas::three_replicas_keep_their_data);
     process::record_logs();
     check("failover", &plugins_work_and_fail_over);
     {
