@@ -178,7 +178,10 @@ async fn repair_releases_unused_allocations() {
     assert_eq!(world.get("ipaddresses", "10.96.0.77").await.unwrap(), stray);
     stray["metadata"]["creationTimestamp"] = json!("2020-01-01T00:00:00Z");
     stray["metadata"].as_object_mut().unwrap().remove("resourceVersion");
-    let aged = Op::put("/registry/networking.k8s.io/ipaddresses/10.96.0.77", stray.to_string());
+    let text = stray.to_string();
+    let splice = u32::try_from(text.find("\"metadata\":{").unwrap() + "\"metadata\":{".len()).unwrap();
+    let stored = [&b"KTJ1"[..], &splice.to_le_bytes(), text.as_bytes()].concat();
+    let aged = Op::put("/registry/networking.k8s.io/ipaddresses/10.96.0.77", stored);
     world.kv.txn(Txn { success: vec![aged], ..Txn::default() }).await.unwrap();
     world.create("namespaces", json!({"metadata": {"name": "default"}})).await.unwrap();
     let created = create_service(&world, "a", json!({"ports": ports()})).await.unwrap();
