@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use api::{Status, objects::Scope, status::Cause};
-use store_client::{Error, Revision};
+use store_client::{Error, KeyRange, Range, Revision};
 
 use super::{Core, convert::is_selected_converted, core::check_scope, withheld};
 use crate::{
@@ -188,6 +188,11 @@ impl Position {
         };
         Ok(Self { at, start: String::new(), remaining: None })
     }
+
+    /// Returns the number of objects after a full page, if the previous page has counted them.
+    fn remaining_after(&self, limit: usize) -> Option<usize> {
+        self.remaining.filter(|before| *before > limit).map(|before| before - limit)
+    }
 }
 
 /// Parses a request's resource version. Returns `None` if it is empty.
@@ -214,7 +219,7 @@ fn page(snapshot: &Snapshot, selection: &Selection, position: &Position, limit: 
     let Some(next) = next else {
         return Listed { revision, continue_token: String::new(), remaining: None, items };
     };
-    let known = position.remaining.filter(|before| *before > limit).map(|before| before - limit);
+    let known = position.remaining_after(limit);
     let remaining = selection.is_everything().then(|| known.unwrap_or_else(|| objects.count() + 1));
     let continue_token = Token::new(revision, &next).with_remaining(remaining).encode();
     Listed { revision, continue_token, remaining, items }
@@ -272,6 +277,22 @@ async fn from_store(
         Ok(Err(why)) => return Err(without_effect(store_status(&why))),
         Err(_) => return Err(without_effect(Status::timeout("the store did not respond in time"))),
     }
-    let continue_token = next.map(|next| Token::new(revision, &next).encode()).unwrap_or_default();
-    Ok((bytes <= bytes_max).then_some(Listed { revision, continue_token, remaining: None, items }))
+    let remaining =
+        match (next.as_ref().filter(|_| selection.is_everything()), position.remaining_after(limit)) {
+            (Some(next), None) => {
+                count(core, &prefix, format!("{}{next}", cache.location.prefix), revision).await
+            }
+            (next, known) => next.and(known),
+        };
+    let token = next.map(|next| Token::new(revision, &next).with_remaining(remaining).encode());
+    let continue_token = token.unwrap_or_default();
+    Ok((bytes <= bytes_max).then_some(Listed { revision, continue_token, remaining, items }))
+}
+
+/// Counts the keys under `prefix` from `start` on. The count is optional, so a failure does not fail the list.
+async fn count(core: &Core, prefix: &str, start: String, revision: i64) -> Option<usize> {
+    let KeyRange::Interval { end, .. } = KeyRange::prefix(prefix.to_owned()) else { return None };
+    let keys = KeyRange::Interval { start: start.into(), end };
+    let read = Range { revision: Revision(revision), count_only: true, ..Range::new(keys) };
+    core.storage.query(core.storage.kv.range(read)).await.ok()?.count.try_into().ok()
 }

@@ -63,7 +63,7 @@ async fn a_page_whose_snapshot_is_gone_comes_from_the_store_or_is_expired() {
     }
     let options = ListOptions { limit: 2, continue_token: first.continue_token, ..Default::default() };
     let second = world.list("configmaps", options.clone()).await.unwrap();
-    assert_eq!(names(&second), ["c1", "c2"]);
+    assert_eq!((names(&second), second.remaining), (vec!["c1", "c2"], Some(1)));
     world.kv.compact(world.kv.revision()).await.unwrap();
     let expired = world.list("configmaps", options).await.unwrap_err();
     assert_eq!((expired.reason, expired.code), (Some(Reason::Expired), 410));
@@ -182,6 +182,7 @@ async fn the_events_of_a_namespace_are_read_without_caching_all_events() {
     let rest = ListOptions { continue_token: first.continue_token.clone(), ..Default::default() };
     let second = world.list("events", rest).await.unwrap();
     assert_eq!((names(&first), names(&second)), (vec!["a", "b"], vec!["c"]));
+    assert_eq!((first.remaining, second.remaining), (Some(1), None));
     assert!(world.registry.cached(&gvr("events")).is_none());
 
     let from_list = WatchOptions { resource_version: second.revision.to_string(), ..Default::default() };
