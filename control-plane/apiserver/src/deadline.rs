@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use api::Status;
+use api::{Status, status::CauseType};
 use futures::Stream;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
@@ -75,15 +75,28 @@ pub async fn retry_read<T, F: Future<Output = Result<T, Status>>>(
             },
         };
         if is_final(&status) || Instant::now() >= deadline || lifecycle.closing.is_cancelled() {
-            return Err(status);
+            return Err(with_client_retry(status));
         }
         backoff.wait().await;
     }
 }
 
-/// Whether the client gets this error immediately. Repeating a 429 would defeat load shedding.
+/// Whether the client gets this error immediately. Repeating a 429 would defeat load shedding, unless it only
+/// reports that the watch cache lags.
 fn is_final(status: &Status) -> bool {
-    status.code == 429 || status.details.as_ref().is_none_or(|details| details.retry_after_seconds.is_none())
+    status.code == 429 && *status != registry::cache_lag_error()
+        || status.details.as_ref().is_none_or(|details| details.retry_after_seconds.is_none())
+}
+
+/// Lets the client repeat a read at a future resource version, as upstream. A watch gets no retry delay, so that
+/// its client relists at once.
+fn with_client_retry(mut status: Status) -> Status {
+    if let Some(details) = &mut status.details
+        && details.causes.iter().any(|cause| cause.kind == CauseType::ResourceVersionTooLarge)
+    {
+        details.retry_after_seconds = Some(1);
+    }
+    status
 }
 
 /// Completes once the server has been stale for [`limits::STALE_WAIT_MAX`] without interruption.
@@ -187,7 +200,7 @@ mod tests {
     #[test]
     fn load_shedding_is_not_retried() {
         assert!(is_final(&Status::too_many_requests("too many historical reads", 1)));
-        assert!(!is_final(&stale()));
+        assert!(!is_final(&stale()) && !is_final(&registry::cache_lag_error()));
     }
 
     #[test]

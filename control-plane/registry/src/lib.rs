@@ -97,4 +97,8 @@ pub use options::{Apis, InvalidOptions, Options, VersionSource};
 pub use policy::type_warnings;
 pub use registry::{Registry, WeakRegistry};
 pub use storage::{Readiness, Snapshot, encryption};
+
+#[doc(hidden)]
+pub use storage::behind as cache_lag_error;
+
 pub use strategy::static_pod::validate_static_pod;

@@ -66,6 +66,15 @@ async fn c12_reads_wait_for_a_stalled_store() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_a_read_at_a_future_resource_version_invites_a_retry() {
+    let (server, _) = start().await;
+    for (rest, may_retry) in [("?", true), ("/a?", true), ("?watch=1&", false)] {
+        let path = format!("{NAMESPACES}{rest}resourceVersion=99999");
+        assert_eq!(get(&server, &path).await, (504, may_retry, 3), "{path}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn c12_an_unknown_token_is_rejected_only_with_a_quorum() {
     let (server, is_cut) = start().await;
     let authenticator = &server.chain.authenticator;

@@ -57,7 +57,7 @@ pub(crate) fn too_large(current: i64) -> Status {
 
 /// Returns the error for a server that lags behind the store. The status is 429, because clients retry on a
 /// 429 but relist on other errors.
-pub(crate) fn behind() -> Status {
+pub fn behind() -> Status {
     Status::too_many_requests("this server has not caught up with the store yet", 1)
 }
 

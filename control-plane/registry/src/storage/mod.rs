@@ -37,7 +37,8 @@ mod watchers;
 
 pub(crate) use cache::{Cache, Subscription, WatchStart, too_old};
 pub(crate) use commit::{Commit, Dry, Live, Outcome, TxnExtras};
-pub(crate) use error::{behind, replaced, status as store_status, without_effect};
+pub use error::behind;
+pub(crate) use error::{replaced, status as store_status, without_effect};
 pub use freshness::Readiness;
 pub(crate) use history::Change;
 pub(crate) use nulls::{with_nulls, without_nulls};
