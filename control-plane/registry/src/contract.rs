@@ -167,7 +167,7 @@ impl WriteOptions {
     pub(crate) fn warn(&self, warning: &str) {
         let Some(all) = &self.warnings else { return };
         let mut all = all.lock();
-        if all.len() < crate::limits::WARNINGS_MAX {
+        if all.len() < crate::limits::WARNINGS_MAX && !all.iter().any(|known| known == warning) {
             all.push(warning.to_owned());
         }
     }

@@ -96,10 +96,12 @@ pub async fn delete_collection(
     wanted: Representation,
     incoming: RequestBody,
 ) -> Reply {
-    let options = options::write(&context.query, &context.headers, "DeleteOptions")?;
+    let mut options = options::write(&context.query, &context.headers, "DeleteOptions")?;
     let body = delete_options(context, &body::read(&handler.inflight, &context.requester, incoming).await?)?;
     let (row, selection) = (authorized.row(), options::list(&context.query)?);
-    if let Some(deleted) = authorized.delete_collection(&selection, body, options).await? {
+    let collected = options.warnings.get_or_insert_default().clone();
+    let deleted = authorized.delete_collection(&selection, body, options).await;
+    if let Some(deleted) = deleted.inspect_err(|_| context.warnings.lock().append(&mut collected.lock()))? {
         return list::respond(context, row, wanted, deleted).await;
     }
     // The API also allows a `Status` instead of the deleted objects.

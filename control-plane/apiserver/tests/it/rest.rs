@@ -481,6 +481,37 @@ async fn an_error_response_carries_warnings() {
 }
 
 #[tokio::test]
+async fn a_valid_write_that_fails_later_keeps_its_warnings() {
+    const SERVICES: &str = "/api/v1/namespaces/default/services";
+    const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolic";
+    let cluster = Cluster::start().await;
+    let mut admin = cluster.admin().await;
+    let service = json!({"metadata": {"name": "a"}, "spec": {"type": "ExternalName", "externalName": "a.io", "externalIPs": ["192.0.2.1"]}});
+    admin.create(SERVICES, &service).await;
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE", "DELETE"], "resources": ["services"]});
+    let spec =
+        json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}]});
+    admin.create(&format!("{ADMISSION}ies"), &json!({"metadata": {"name": "p"}, "spec": spec})).await;
+    for (name, action) in [("a", "Warn"), ("b", "Deny")] {
+        let binding =
+            json!({"metadata": {"name": name}, "spec": {"policyName": "p", "validationActions": [action]}});
+        admin.create(&format!("{ADMISSION}ybindings"), &binding).await;
+    }
+    let (object, body) = (format!("{SERVICES}/a"), service.to_string());
+    wait_for("the policy", async || admin.put(&object, &service).await.code == 422).await;
+    for (method, path, body, code, expected) in [
+        (Method::POST, SERVICES, body.clone(), 409, "externalIPs"),
+        (Method::PUT, &object, body, 422, "externalIPs"),
+        (Method::DELETE, SERVICES, String::new(), 422, "Validation failed"),
+    ] {
+        let response = cluster.admin().await.open(method.clone(), path, "", body).await;
+        let mut warnings = response.headers().get_all("warning").iter();
+        assert_eq!(response.status(), code, "{method}");
+        assert!(warnings.any(|warning| warning.to_str().unwrap().contains(expected)), "{method}");
+    }
+}
+
+#[tokio::test]
 async fn only_orphan_dependents_makes_a_pending_deletion_return_202() {
     let cluster = Cluster::start().await;
     let mut admin = cluster.admin().await;

@@ -84,6 +84,12 @@ impl Write<'_> {
         }
     }
 
+    /// Adds a warning that the client gets even if the write fails later.
+    fn warn(&self, warning: String) {
+        self.options.warn(&warning);
+        self.warnings.record(warning);
+    }
+
     /// Checks list limits, runs mutating admission and removes duplicate owner references.
     pub(super) async fn mutate(
         &self,
@@ -98,7 +104,7 @@ impl Write<'_> {
         offload::checkpoint().await;
         let mut mutated = admission::mutate(&self.request(operation, old), object).await?;
         if let Some(warning) = metadata::drop_repeated_owners(mutated.object_mut(), true) {
-            self.warnings.record(warning);
+            self.warn(warning);
         }
         offload::checkpoint().await;
         Ok(mutated)
@@ -106,7 +112,7 @@ impl Write<'_> {
 
     /// Sets the fields that the server computes for a new object.
     pub(super) fn prepare_create(&self, object: &mut Value) {
-        self.row.strategy.submitted_warnings(object).into_iter().for_each(|one| self.warnings.record(one));
+        self.row.strategy.submitted_warnings(object).into_iter().for_each(|one| self.warn(one));
         self.row.strategy.prepare_create(self.context(), object);
         self.complete_status(object);
     }
@@ -353,7 +359,7 @@ impl Write<'_> {
             _ => {}
         }
         let warnings = strategy.validate_declared(old, object, self.facet == Facet::Status, &mut causes);
-        warnings.into_iter().for_each(|warning| self.warnings.record(warning));
+        warnings.into_iter().for_each(|warning| self.warn(warning));
         if causes.is_empty() {
             mutated.is_validated = true;
             return Ok(());

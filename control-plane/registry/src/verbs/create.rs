@@ -131,6 +131,7 @@ pub(super) async fn create_object(
         }
         if attempt == 0 {
             warnings.extend(row.strategy.warnings(None, mutated.object()));
+            warnings.iter().for_each(|warning| options.warn(warning));
         }
         match write.put(None, 0, mutated, attempt > 0).await? {
             Outcome::Done { revision, stored } => {

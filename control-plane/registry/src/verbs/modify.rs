@@ -107,7 +107,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
     }
 
     async fn attempt(&mut self, current: &Encoded, fresh: bool) -> Result<Attempt<Written>, Status> {
-        let Modify { call: Call { core, caller, target, .. }, row, facet } = self.of;
+        let Modify { call: Call { core, caller, target, options }, row, facet } = self.of;
         if facet == Facet::Status {
             check_pod_status(caller, row, current)?;
         }
@@ -148,6 +148,7 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         write.check_update(&old, &mut mutated).await?;
         if matches!(facet, Facet::Main | Facet::Scale) {
             warnings.extend(row.strategy.warnings(Some(&old), mutated.object()));
+            warnings.iter().for_each(|warning| options.warn(warning));
         }
         let is_finished = is_finished(row, mutated.object());
         if is_unchanged(&old, mutated.object())
@@ -169,6 +170,9 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
         } else if is_status && mutated.object()["status"]["loadBalancer"].is_object() {
             let addresses = ["status.loadBalancer.ingress.*.ip"];
             warnings.extend(crate::strategy::warnings::of_addresses(mutated.object(), &addresses));
+        }
+        if is_status {
+            warnings.iter().for_each(|warning| options.warn(warning));
         }
         let outcome = if is_finished {
             // The last finalizer was removed, so delete the object and return its final state.
