@@ -307,7 +307,8 @@ enum DeletionPlan {
     /// The object can be removed immediately.
     Remove,
     /// The object can be removed immediately, but watchers must first see it in this terminating state.
-    /// Controllers rely on every pod getting a deletion timestamp, even without a grace period.
+    /// Controllers rely on every pod getting a deletion timestamp, even without a grace period, and a kubelet
+    /// on seeing that a forced deletion has ended the period.
     MarkAndRemove(Value),
     /// The object is already terminating and does not change.
     Unchanged,
@@ -348,7 +349,7 @@ fn plan_deletion(row: &Resource, parsed_options: &ParsedOptions, old: &Value, no
         row.strategy.prepare_terminating(&mut object);
     }
     if is_finished(row, &object) {
-        let needs_mark = grace != Grace::None && !meta::is_terminating(old);
+        let needs_mark = grace != Grace::None && (!meta::is_terminating(old) || shorter_s.is_some());
         if needs_mark { DeletionPlan::MarkAndRemove(object) } else { DeletionPlan::Remove }
     } else if object == *old {
         DeletionPlan::Unchanged
@@ -384,7 +385,7 @@ mod tests {
             (Some(30), DeletionPlan::Unchanged),
             (Some(20), DeletionPlan::MarkTerminating(pod(20, 20))),
             (Some(5), DeletionPlan::MarkTerminating(pod(10, 1))),
-            (Some(0), DeletionPlan::Remove),
+            (Some(0), DeletionPlan::MarkAndRemove(pod(10, 0))),
         ] {
             let options = ParsedOptions { grace_s, ..ParsedOptions::default() };
             assert_eq!(plan_deletion(row, &options, &pod(30, 30), &time(10)), expected, "{grace_s:?}");
