@@ -1,5 +1,7 @@
 //! Delete: preconditions, propagation policy, grace period, finalizers and removal.
 
+use std::borrow::Cow;
+
 use api::{Status, meta, pointer::Pointer as _, status::Cause};
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -130,6 +132,17 @@ impl ParsedOptions {
         Ok(())
     }
 
+    /// Returns the options that admission sees. As upstream, those of one pod always have its grace period.
+    fn for_admission(&self, row: &Resource, object: &Value) -> Cow<'_, Value> {
+        let mut options = Cow::Borrowed(&self.options);
+        if let (Grace::Seconds(grace_s), false) =
+            (row.strategy.grace(object, self.grace_s), self.is_collection)
+        {
+            options.to_mut()["gracePeriodSeconds"] = grace_s.into();
+        }
+        options
+    }
+
     /// Returns the finalizers after applying the propagation policy, or `None` if unchanged.
     fn finalizers(&self, row: &Resource, object: &Value) -> Option<Vec<String>> {
         let before: Vec<String> = meta::finalizers(object).map(str::to_owned).collect();
@@ -234,7 +247,8 @@ impl attempts::Write for Removal<'_> {
         let write = Write { applied: true, ..call.write(row, &now, admission_warnings) };
         if !parsed_options.is_admitted && self.marked.is_none() {
             let request = write.request(Operation::Delete, Some(&old));
-            let (deletion, is_collection) = (Some(&parsed_options.options), parsed_options.is_collection);
+            let options = parsed_options.for_admission(row, &old);
+            let (deletion, is_collection) = (Some(&*options), parsed_options.is_collection);
             admission::admit(&Request { deletion, is_collection, ..request }, Value::Null).await?;
         }
         let outcome = match plan_deletion(row, parsed_options, &old, &now) {

@@ -320,3 +320,24 @@ async fn a_core_event_may_have_a_finalizer_without_a_domain() {
         json!({"metadata": {"name": "a", "finalizers": ["mine"]}, "involvedObject": {"namespace": "d"}});
     world().await.create("events", object).await.unwrap();
 }
+
+#[tokio::test]
+async fn admission_sees_the_effective_grace_period_of_a_pod() {
+    let world = world().await;
+    let rule =
+        json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["DELETE"], "resources": ["pods"]});
+    let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false",
+        "messageExpression": "'period ' + string(request.options.gracePeriodSeconds)"}]});
+    crate::policies::bind(&world, "validating", "p", spec, json!({"validationActions": ["Deny"]})).await;
+    for name in ["waiting", "bound"] {
+        world.create("pods", pod(name)).await.unwrap();
+    }
+    world.bind("bound", "n1").await.unwrap();
+    let five = json!({"gracePeriodSeconds": 5});
+    for (name, options, expected) in
+        [("bound", Value::Null, 30), ("bound", five.clone(), 5), ("waiting", five, 0)]
+    {
+        let refused = world.delete("pods", name, options).await.unwrap_err();
+        assert!(refused.message.ends_with(&format!("period {expected}")), "{refused}");
+    }
+}
