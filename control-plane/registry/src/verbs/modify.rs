@@ -178,8 +178,10 @@ impl<F: FnMut(&Value) -> Result<Proposal, Status> + Send> attempts::Write for Ch
             // The last finalizer was removed, so delete the object and return its final state.
             let last = write.admit_validating(Some(&old), mutated).await?;
             match write.remove(&old, current.revision, fresh).await? {
-                Outcome::Done { revision, .. } => {
-                    Outcome::Done { revision, stored: codec::encode_with(last.object(), last.unparsed())? }
+                // As upstream, the response keeps its resource version, so a watch from it sees the removal.
+                Outcome::Done { .. } => {
+                    let stored = codec::encode_with(last.object(), last.unparsed())?;
+                    Outcome::Done { revision: current.revision, stored }
                 }
                 other => other,
             }

@@ -93,7 +93,8 @@ async fn finalizers_block_deletion_until_all_are_removed() {
         refused.message.contains("no new finalizers can be added if the object is being deleted"),
         "{refused}"
     );
-    world.merge(&at("configmaps", "a"), json!({"metadata": {"finalizers": null}})).await.unwrap();
+    let last = world.merge(&at("configmaps", "a"), json!({"metadata": {"finalizers": null}})).await.unwrap();
+    assert_eq!(last["metadata"]["resourceVersion"], marked["metadata"]["resourceVersion"]);
     assert_eq!(world.get("configmaps", "a").await.unwrap_err().code, 404);
     world.create("configmaps", config_map("a", json!({}))).await.unwrap();
     assert_eq!(world.merge(&at("configmaps", "a"), marked).await.unwrap_err().code, 409, "a stale copy");
