@@ -24,6 +24,14 @@ const ANNOTATIONS: [(&str, [&str; 2]); 4] = [
     ("conditions", ["status", "conditions"]),
 ];
 
+/// The keys of the annotations, in an order that agrees with every Go type. A manifest that was exported from
+/// Kubernetes would otherwise differ from the served object.
+const KEY_ORDER: &str = "type status lastTransitionTime reason message object pods resource containerResource \
+    external kind name apiVersion target metricName metricSelector targetValue currentValue \
+    targetAverageUtilization currentAverageUtilization targetAverageValue currentAverageValue container selector \
+    averageValue matchLabels matchExpressions ScaleUp ScaleDown StabilizationWindowSeconds SelectPolicy Policies \
+    Tolerance Type Value PeriodSeconds";
+
 /// Returns an autoscaler of either version as version 2, for display.
 pub fn autoscaler_in_v2(object: &Value) -> Cow<'_, Value> {
     if object["apiVersion"] != "autoscaling/v1" {
@@ -63,12 +71,31 @@ pub(super) fn to_v1(object: &mut Value) {
         };
         if !same(Some(&carried), None) {
             let key = format!("{PREFIX}{name}");
-            set(object, &["metadata", "annotations", &key], api::json::canonical(&carried));
+            set(object, &["metadata", "annotations", &key], encode(&carried));
         }
     }
     // Version 2 omits this status field when it is zero, but version 1 always includes it.
     if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
         status.entry("currentReplicas").or_insert(json!(0));
+    }
+}
+
+/// Encodes an annotation in [`KEY_ORDER`]. Other keys follow in alphabetical order.
+fn encode(value: &Value) -> String {
+    match value {
+        Value::Object(fields) => {
+            let mut fields: Vec<_> = fields.iter().collect();
+            fields.sort_by_cached_key(|(key, _)| {
+                (KEY_ORDER.split(' ').position(|known| known == *key).unwrap_or(usize::MAX), *key)
+            });
+            let field = |(key, value): (&String, &Value)| {
+                let value = if key == "matchLabels" { api::json::canonical(value) } else { encode(value) };
+                format!("{}:{value}", json!(key))
+            };
+            format!("{{{}}}", fields.into_iter().map(field).collect::<Vec<_>>().join(","))
+        }
+        Value::Array(list) => format!("[{}]", list.iter().map(encode).collect::<Vec<_>>().join(",")),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => value.to_string(),
     }
 }
 
@@ -231,27 +258,22 @@ mod tests {
         let mut object = v2.clone();
         to_v1(&mut object);
         for (name, expected) in [
-            (
-                "behavior",
-                json!({"ScaleUp": {"Policies": [{"Type": "Pods", "Value": 1, "PeriodSeconds": 2}]}}),
-            ),
-            ("conditions", v2["status"]["conditions"].clone()),
+            ("behavior", r#"{"ScaleUp":{"Policies":[{"Type":"Pods","Value":1,"PeriodSeconds":2}]}}"#),
+            ("conditions", r#"[{"type":"AbleToScale","status":"True"}]"#),
             (
                 "current-metrics",
-                json!([{"type": "Resource",
-                "resource": {"name": "cpu", "currentAverageUtilization": 7, "currentAverageValue": "1"}}]),
+                r#"[{"type":"Resource","resource":{"name":"cpu","currentAverageUtilization":7,"currentAverageValue":"1"}}]"#,
             ),
             (
                 "metrics",
-                json!([
-                {"type": "Object", "object": {"target": about, "metricName": "m", "targetValue": "0", "averageValue": "2"}},
-                {"type": "External", "external": {"metricName": "m", "metricSelector": {}, "targetValue": "3"}}]),
+                concat!(
+                    r#"[{"type":"Object","object":{"target":{"kind":"Service","name":"s"},"metricName":"m","#,
+                    r#""targetValue":"0","averageValue":"2"}},"#,
+                    r#"{"type":"External","external":{"metricName":"m","metricSelector":{},"targetValue":"3"}}]"#,
+                ),
             ),
         ] {
-            assert_eq!(
-                object["metadata"]["annotations"][format!("{PREFIX}{name}")],
-                api::json::canonical(&expected)
-            );
+            assert_eq!(object["metadata"]["annotations"][format!("{PREFIX}{name}")], expected);
         }
         to_v2(&mut object, &GroupVersionKind::new("autoscaling", "v2", "HorizontalPodAutoscaler"));
         take(&mut object, &["status", "currentReplicas"]);
