@@ -312,6 +312,8 @@ fn daemon_set_defaults(object: &mut Value) {
     if text(object, "/spec/updateStrategy/type") == "RollingUpdate" {
         set_default(object, &["spec", "updateStrategy", "rollingUpdate", "maxUnavailable"], 1);
         set_default(object, &["spec", "updateStrategy", "rollingUpdate", "maxSurge"], 0);
+    } else if object.at("/spec/updateStrategy/rollingUpdate").is_some() {
+        set_default(object, &["spec", "updateStrategy", "rollingUpdate", "maxUnavailable"], 0);
     }
 }
 
