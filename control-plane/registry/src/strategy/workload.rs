@@ -99,7 +99,8 @@ impl Strategy for Workload {
     }
 
     fn spec_fields_unused_by_status(&self) -> &'static [&'static str] {
-        &["template", "volumeClaimTemplates"]
+        // A Job's template provides its default labels.
+        if self.kind == Kind::Job { &[] } else { &["template", "volumeClaimTemplates"] }
     }
 
     fn prepare_status(&self, _: Context<'_>, old: &Value, new: &mut Value) {

@@ -168,6 +168,7 @@ impl Write<'_> {
                     copy(old, new, &["metadata", field]);
                 }
                 self.row.strategy.prepare_status(self.context(), old, new);
+                metadata::default_labels(self.row, new);
                 self.complete_status(new);
             }
             Facet::Finalize => self.row.strategy.prepare_status(self.context(), old, new),

@@ -100,6 +100,8 @@ async fn a_status_write_that_removes_the_labels_of_a_job_restores_the_defaults()
     patched["metadata"].as_object_mut().unwrap().remove("labels");
     let replaced = world.update_at(&status, patched).await.unwrap();
     assert_eq!(replaced["metadata"]["labels"]["job-name"], "j");
+    let bare = world.update_at(&status, json!({"metadata": {"name": "j"}})).await.unwrap();
+    assert_eq!(bare["metadata"]["labels"]["job-name"], "j");
 }
 
 #[tokio::test]
