@@ -190,8 +190,9 @@ fn new_slice(
     EndpointSlice {
         metadata: metadata(service, known),
         address_type: group.0.to_owned(),
-        endpoints: Some(endpoints),
-        ports: Some(group.1.iter().map(slice_port).collect()),
+        // The API server returns empty lists as null.
+        endpoints: (!endpoints.is_empty()).then_some(endpoints),
+        ports: (!group.1.is_empty()).then(|| group.1.iter().map(slice_port).collect()),
     }
 }
 

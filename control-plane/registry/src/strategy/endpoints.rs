@@ -66,6 +66,12 @@ impl Strategy for Endpoints {
 
 impl Strategy for EndpointSlice {
     fn defaults(&self, object: &mut Value) {
+        // Upstream stores protobuf, which has no empty lists, and so serves these as null.
+        for list in ["endpoints", "ports"] {
+            if object[list].as_array().is_some_and(Vec::is_empty) {
+                take(object, &[list]);
+            }
+        }
         for port in items_mut(object, "/ports") {
             set_default(port, &["name"], "");
             set_default(port, &["protocol"], "TCP");

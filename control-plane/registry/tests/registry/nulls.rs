@@ -21,7 +21,12 @@ async fn unset_fields_are_null_and_writing_them_back_changes_nothing() {
     for (group, plural, mut object, expected) in [
         ("", "events", event, "eventTime lastTimestamp"),
         ("rbac.authorization.k8s.io", "roles", json!({}), "rules"),
-        ("discovery.k8s.io", "endpointslices", json!({"addressType": "IPv4"}), "endpoints ports"),
+        (
+            "discovery.k8s.io",
+            "endpointslices",
+            json!({"addressType": "IPv4", "ports": []}),
+            "endpoints ports",
+        ),
     ] {
         object["metadata"] = json!({"name": "x"});
         let created = world.create_at(&target(group, plural, ""), object).await.unwrap();
