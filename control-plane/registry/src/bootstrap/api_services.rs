@@ -4,6 +4,8 @@ use serde_json::{Value, json};
 
 use crate::Catalog;
 
+const AUTOMANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
+
 /// The `groupPriorityMinimum` of each API group, as upstream.
 const GROUPS: [(&str, i64); 23] = [
     ("", 18_000),
@@ -55,7 +57,7 @@ pub(super) fn all(catalog: &Catalog) -> Vec<Value> {
             "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
             "metadata": {
                 "name": format!("{version}.{group}"),
-                "labels": {"kube-aggregator.kubernetes.io/automanaged": "onstart"},
+                "labels": {AUTOMANAGED: "onstart"},
             },
             "spec": {
                 "group": group, "version": version,
@@ -64,6 +66,21 @@ pub(super) fn all(catalog: &Catalog) -> Vec<Value> {
         }))
     };
     versions.into_iter().filter_map(service).collect()
+}
+
+/// Returns the merge patch that undoes an edit of a built-in APIService, if there was one. `metrics.k8s.io` is
+/// exempt, because applying metrics-server's APIService leaves the label in place.
+pub(super) fn restoring_patch(stored: &Value, wanted: &Value) -> Option<Value> {
+    let mut spec = wanted["spec"].clone();
+    let is_managed =
+        api::meta::label(stored, AUTOMANAGED) == Some("onstart") && spec["group"] != "metrics.k8s.io";
+    let is_edited = ["groupPriorityMinimum", "versionPriority", "service"]
+        .iter()
+        .any(|field| stored["spec"][field] != spec[field]);
+    for remote_only in ["service", "caBundle", "insecureSkipTLSVerify"] {
+        spec[remote_only] = Value::Null;
+    }
+    (is_managed && is_edited).then(|| json!({"spec": spec}))
 }
 
 #[cfg(test)]

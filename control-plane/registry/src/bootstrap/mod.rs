@@ -172,8 +172,21 @@ async fn create_first(
 async fn publish_versions(registry: &Registry) -> Result<(), Status> {
     let resource = GroupVersionResource::new("apiregistration.k8s.io", "v1", "apiservices");
     // Populate the cache so that existing APIServices are skipped.
-    registry.list(&Scope { resource, namespace: String::new() }, &ListOptions::default()).await?;
-    create_all(registry, api_services::all(&registry.catalog())).await
+    let stored =
+        registry.list(&Scope { resource, namespace: String::new() }, &ListOptions::default()).await?;
+    let all = api_services::all(&registry.catalog());
+    for wanted in &all {
+        let Some(stored) = stored.items.iter().find(|one| one.name == api::meta::name(wanted)) else {
+            continue;
+        };
+        if let Some(patch) = api_services::restoring_patch(&stored.tree()?, wanted) {
+            let target = target_of(registry, wanted)?;
+            let written =
+                registry.patch(&Caller::server(), &target, PatchBody::Merge(patch), &write_options()).await;
+            unless_refused(&target.name, written.map(drop))?;
+        }
+    }
+    create_all(registry, all).await
 }
 
 /// Recreates the deleted APIServices of a locally served group.

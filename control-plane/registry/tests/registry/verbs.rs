@@ -394,3 +394,19 @@ async fn a_lease_drops_the_fields_for_coordinated_leader_election() {
     lease["spec"] = spec;
     assert_eq!(world.update("leases", lease).await.unwrap()["spec"], json!({"holderIdentity": "a"}));
 }
+
+#[tokio::test]
+async fn bootstrap_restores_the_spec_of_a_built_in_api_service() {
+    let world = bare().await;
+    registry::bootstrap::ensure(&world.registry).await.unwrap();
+    let resource = api::GroupVersionResource::new("apiregistration.k8s.io", "v1", "apiservices");
+    let unlabeled = json!({"labels": null});
+    for (name, metadata, expected) in
+        [("v1.", json!({}), 1), ("v1.apps", unlabeled, 7), ("v1beta1.metrics.k8s.io", json!({}), 7)]
+    {
+        let target = api::objects::Target::new(resource.clone(), "", name);
+        world.merge(&target, json!({"metadata": metadata, "spec": {"versionPriority": 7}})).await.unwrap();
+        registry::bootstrap::ensure(&world.registry).await.unwrap();
+        assert_eq!(world.read(&target).await.unwrap()["spec"]["versionPriority"], expected, "{name}");
+    }
+}
