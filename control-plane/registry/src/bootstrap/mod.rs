@@ -52,16 +52,44 @@ pub async fn ensure(registry: &Registry) -> Result<(), Status> {
     registry.repair_claims_unreported().await.map(drop)
 }
 
-/// Recreates the system namespaces, the default ServiceCIDR and the token tracking ConfigMap if they are missing.
-/// Servers call this periodically.
+/// Recreates the system namespaces, the default ServiceCIDR and the token tracking ConfigMap if they are missing,
+/// and reports the state of that ServiceCIDR. Servers call this periodically.
 #[boxed]
 pub async fn restore(registry: &Registry) -> Result<(), Status> {
     let mut all = objects::all(registry.options());
     all.retain(|object| object["kind"] == "Namespace" || object["kind"] == "ServiceCIDR");
-    for object in all {
-        servers::create_absent(registry, object).await?;
+    for object in &all {
+        servers::create_absent(registry, object.clone()).await?;
     }
-    restore_token_tracking(registry).await
+    restore_token_tracking(registry).await?;
+    let Some(cidr) = all.iter().find(|object| object["kind"] == "ServiceCIDR") else { return Ok(()) };
+    report_service_cidr(registry, cidr).await
+}
+
+/// Marks the default ServiceCIDR as ready if it has the configured ranges, and records a warning otherwise.
+async fn report_service_cidr(registry: &Registry, wanted: &Value) -> Result<(), Status> {
+    let target = target_of(registry, wanted)?;
+    let mut stored: Value = api::json::from_slice(&registry.get(&target, "").await?).unwrap_or_default();
+    if api::meta::is_terminating(&stored) {
+        return Ok(());
+    }
+    let now = crate::clock::now();
+    if stored["spec"]["cidrs"] != wanted["spec"]["cidrs"] {
+        return servers::create_absent(registry, objects::inconsistent_cidr_event(&stored, wanted, &now))
+            .await;
+    }
+    let mut conditions = stored["status"]["conditions"].as_array().cloned().unwrap_or_default();
+    if conditions.iter().any(|condition| condition["type"] == "Ready" && condition["status"] != "Unknown") {
+        return Ok(());
+    }
+    conditions.retain(|condition| condition["type"] != "Ready");
+    conditions.push(json!({"type": "Ready", "status": "True", "reason": "", "lastTransitionTime": now,
+        "message": "Kubernetes default Service CIDR is ready"}));
+    stored["status"] = json!({"conditions": conditions});
+    registry
+        .update(&Caller::server(), &target.subresource("status"), stored, &write_options())
+        .await
+        .map(drop)
 }
 
 /// Creates the token tracking ConfigMap, or resets a `since` that is not a date.

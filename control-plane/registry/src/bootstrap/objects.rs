@@ -28,6 +28,19 @@ pub(super) fn all(options: &Options) -> Vec<Value> {
     objects
 }
 
+/// Returns the warning that the default ServiceCIDR lacks the configured ranges. Its name is fixed, so that all
+/// servers together record it once until it expires.
+pub(super) fn inconsistent_cidr_event(stored: &Value, wanted: &Value, now: &str) -> Value {
+    let about = json!({"apiVersion": stored["apiVersion"], "kind": stored["kind"], "name": service_cidr::DEFAULT,
+        "uid": api::meta::uid(stored)});
+    let (has, configured) = (&stored["spec"]["cidrs"], &wanted["spec"]["cidrs"]);
+    json!({"apiVersion": "v1", "kind": "Event", "metadata": {"namespace": "default", "name": "kubernetes.inconsistent"},
+        "involvedObject": about, "type": "Warning", "reason": "KubernetesDefaultServiceCIDRInconsistent",
+        "message": format!("the default ServiceCIDR has the ranges {has}, but the server is configured with {configured}"),
+        "source": {"component": "kubernetes-service-cidr-controller"},
+        "count": 1, "firstTimestamp": now, "lastTimestamp": now})
+}
+
 /// Returns the ConfigMap that says since which day the use of legacy service account tokens has been recorded.
 pub(super) fn token_tracking(now: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"since": now.split('T').next()},

@@ -57,13 +57,12 @@ pub(crate) fn ranges(object: &Value) -> impl Iterator<Item = IpNet> {
     items(object.pointer("/spec/cidrs")).filter_map(|cidr| cidr.as_str()?.parse().ok())
 }
 
-/// Returns the CIDRs to allocate from, in order: the configured ones, and then those of all ready
-/// ServiceCIDRs. The configured CIDRs need no ServiceCIDR object, but are omitted if the default ServiceCIDR
-/// exists and is not ready.
+/// Returns the CIDRs to allocate from, in order: those of the default ServiceCIDR, and then those of the
+/// other ready ones. The configured CIDRs stand in for the default ServiceCIDR while it is missing.
 pub(crate) fn allocatable(configured: &[IpNet], all: &[Value]) -> Vec<IpNet> {
-    let is_withdrawn = all.iter().any(|object| meta::name(object) == DEFAULT && !is_ready(object));
-    let mut usable = if is_withdrawn { Vec::new() } else { configured.to_vec() };
-    for range in all.iter().filter(|object| is_ready(object)).flat_map(ranges) {
+    let default = all.iter().find(|object| meta::name(object) == DEFAULT);
+    let mut usable = if default.is_some() { Vec::new() } else { configured.to_vec() };
+    for range in default.into_iter().chain(all).filter(|object| is_ready(object)).flat_map(ranges) {
         if !usable.contains(&range) {
             usable.push(range);
         }
@@ -144,6 +143,7 @@ mod tests {
         };
         let (mut default, mut added) = (cidr(DEFAULT, &["10.96.0.0/16"]), cidr("a", &["10.1.0.0/24"]));
         check(&[], &["10.96.0.0/16"]);
+        check(&[cidr(DEFAULT, &["10.2.0.0/24"])], &["10.2.0.0/24"]);
         check(&[added.clone(), default.clone()], &["10.96.0.0/16", "10.1.0.0/24"]);
         default["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         check(&[added.clone(), default], &["10.1.0.0/24"]);

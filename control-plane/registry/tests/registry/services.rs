@@ -539,7 +539,13 @@ async fn the_default_service_cidr_gains_only_a_second_family() {
         let default = json!({"metadata": {"name": "kubernetes"}, "spec": {"cidrs": [stored]}});
         world.create("servicecidrs", default).await.unwrap();
         registry::bootstrap::ensure(&world.registry).await.unwrap();
-        assert_eq!(world.get("servicecidrs", "kubernetes").await.unwrap()["spec"]["cidrs"], expected);
+        registry::bootstrap::restore(&world.registry).await.unwrap();
+        let default = world.get("servicecidrs", "kubernetes").await.unwrap();
+        assert_eq!(default["spec"]["cidrs"], expected);
+        let warning =
+            api::objects::Target::new(crate::support::gvr("events"), "default", "kubernetes.inconsistent");
+        let is_ready = default["status"]["conditions"][0]["status"] == "True";
+        assert_eq!((is_ready, world.read(&warning).await.is_ok()), (stored == v4, stored != v4));
     }
 }
 
