@@ -12,13 +12,8 @@ const FIELD_MANAGER_BYTES_MAX: usize = 128;
 
 /// Parses and validates list options.
 pub fn list(query: &Query) -> Result<ListOptions, Status> {
-    let limit = match query.get("limit").unwrap_or_default() {
-        "" => 0,
-        text => text
-            .parse::<i64>()
-            .map(|n| usize::try_from(n).unwrap_or(0))
-            .map_err(|_| bad_number("limit", text))?,
-    };
+    let limit = usize::try_from(number(query, "limit")?).unwrap_or(0);
+    number(query, "timeoutSeconds")?;
     let options = ListOptions {
         label_selector: query.text("labelSelector"),
         field_selector: query.text("fieldSelector"),
@@ -30,6 +25,12 @@ pub fn list(query: &Query) -> Result<ListOptions, Status> {
     };
     check_match(query, &options)?;
     Ok(options)
+}
+
+/// Parses a numeric parameter, which is 0 if absent. Lists and watches also check the one that they ignore.
+fn number(query: &Query, field: &str) -> Result<i64, Status> {
+    let text = query.get(field).filter(|text| !text.is_empty()).unwrap_or("0");
+    text.parse().map_err(|_| bad_number(field, text))
 }
 
 fn bad_number(field: &str, text: &str) -> Status {
@@ -83,6 +84,9 @@ pub struct Watch {
 
 /// Parses and validates watch options.
 pub fn watch(query: &Query) -> Result<Watch, Status> {
+    number(query, "limit")?;
+    let resource_version = query.text("resourceVersion");
+    let names_no_moment = matches!(resource_version.as_str(), "" | "0");
     let mut causes = Vec::new();
     let matching = query.get(MATCH).unwrap_or_default();
     let requested = query.get(INITIAL_EVENTS).map(|_| query.flag(INITIAL_EVENTS));
@@ -98,14 +102,13 @@ pub fn watch(query: &Query) -> Result<Watch, Status> {
         if matching != "NotOlderThan" {
             causes.push(Cause::not_supported(MATCH, &matching.into(), &["NotOlderThan"]));
         }
-        if query.get("continue").is_some_and(|token| !token.is_empty()) {
-            causes
-                .push(Cause::forbidden(MATCH, "resourceVersionMatch is forbidden when continue is provided"));
-        }
+    }
+    // Without a resource version, the match defaults to `NotOlderThan`.
+    let has_match = !matching.is_empty() || names_no_moment && requested.is_none();
+    if has_match && query.get("continue").is_some_and(|token| !token.is_empty()) {
+        causes.push(Cause::forbidden(MATCH, "resourceVersionMatch is forbidden when continue is provided"));
     }
     into_result(causes)?;
-    let resource_version = query.text("resourceVersion");
-    let names_no_moment = matches!(resource_version.as_str(), "" | "0");
     let options = WatchOptions {
         label_selector: query.text("labelSelector"),
         field_selector: query.text("fieldSelector"),
@@ -262,6 +265,7 @@ mod tests {
         assert_eq!(list(&Query::parse("limit=x")).unwrap_err().code, 400);
         assert_eq!(list(&Query::parse("sendInitialEvents=false")).unwrap_err().code, 422);
         for bad in [
+            "continue=x",
             "sendInitialEvents=true",
             "sendInitialEvents=false",
             "resourceVersionMatch=NotOlderThan",

@@ -103,6 +103,8 @@ async fn malformed_requests_get_upstream_status_codes() {
         (Method::DELETE, "/api/v1/nodes/none", "application/json", b"null".to_vec(), 404),
         (Method::DELETE, "/api/v1/nodes/none", "application/json", br#"{"kind": ""}"#.to_vec(), 404),
         (Method::GET, "/api/v1/pods?limit=x", "", vec![], 400),
+        (Method::GET, "/api/v1/pods?limit=x&watch=1", "", vec![], 400),
+        (Method::GET, "/api/v1/pods?timeoutSeconds=5s", "", vec![], 400),
     ];
     for (method, path, media, body, code) in table {
         let mut client = cluster.admin().await;
