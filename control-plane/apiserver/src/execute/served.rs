@@ -45,7 +45,10 @@ pub async fn catch_up(executor: &Executor, request: Request<'_>) -> Result<bool,
 pub async fn find(registry: &Registry, what: &Attributes) -> Result<Arc<Resource>, Status> {
     let row = registry.resource(&what.gvr()).await.ok_or_else(Status::no_such_resource)?;
     if !exists(&row, what) {
-        return Err(Status::no_such_resource());
+        // The collection of all namespaces has a path, which can only be read.
+        let is_collection = what.namespace.is_empty() && what.name.is_empty() && what.subresource.is_empty();
+        let has_path = is_collection && !row.is_custom() && row.serves("list");
+        return Err(if has_path { not_allowed(&row, what) } else { Status::no_such_resource() });
     }
     if serves(&row, what) {
         if what.name.contains('%') && what.field_selector.is_empty() && row.location.is_some() {
@@ -57,9 +60,13 @@ pub async fn find(registry: &Registry, what: &Attributes) -> Result<Arc<Resource
     if !what.name.is_empty() && what.subresource.is_empty() && !row.serves("get") {
         return Err(Status::no_such_resource());
     }
+    Err(not_allowed(&row, what))
+}
+
+fn not_allowed(row: &Resource, what: &Attributes) -> Status {
     let mut status = Status::method_not_allowed(&row.group_resource(), &what.verb);
     status.message = "the server does not allow this method on the requested resource".into();
-    Err(status)
+    status
 }
 
 fn exists(row: &Resource, what: &Attributes) -> bool {

@@ -103,6 +103,9 @@ async fn malformed_requests_get_upstream_status_codes() {
         (Method::DELETE, "/api/v1/nodes/none", "application/json", b"null".to_vec(), 404),
         (Method::DELETE, "/api/v1/nodes/none", "application/json", br#"{"kind": ""}"#.to_vec(), 404),
         (Method::GET, "/api/v1/pods?limit=x", "", vec![], 400),
+        (Method::POST, "/api/v1/pods", "", vec![], 405),
+        (Method::DELETE, "/api/v1/pods", "", vec![], 405),
+        (Method::DELETE, "/api/v1/pods/a", "", vec![], 404),
         (Method::GET, "/api/v1/pods?limit=x&watch=1", "", vec![], 400),
         (Method::GET, "/api/v1/pods?timeoutSeconds=5s", "", vec![], 400),
     ];
