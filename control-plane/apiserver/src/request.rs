@@ -173,8 +173,8 @@ impl Attributes {
 #[error("the path is not canonical")]
 pub struct BadPath;
 
-/// Parses a request line. Rejects paths with empty segments, dot segments or encoded slashes, except after
-/// `proxy`.
+/// Parses a request line. Rejects empty segments and encoded slashes up to the subresource, and dot segments
+/// except after `proxy`.
 pub fn parse(method: &Method, path: &str, query: &Query) -> Result<Attributes, BadPath> {
     let Some(rest) = path.strip_prefix(past::PREFIX) else { return parse_present(method, path, query) };
     let (moment, path) = rest.split_at(rest.find('/').ok_or(BadPath)?);
@@ -195,9 +195,11 @@ fn parse_present(method: &Method, path: &str, query: &Query) -> Result<Attribute
     if path.starts_with("//") {
         return Err(BadPath);
     }
-    let raw = without_trailing_empty(&raw);
+    let trimmed = raw.strip_suffix(&[""]).unwrap_or(&raw);
     let head = if raw[0] == "api" { 2 } else { 3 };
-    let segments = decode_segments(raw, head)?;
+    let segments = decode_segments(trimmed, head)?;
+    // A proxied path keeps its trailing slash.
+    let raw = if segments.len() < trimmed.len() { &raw } else { trimmed };
     if segments.len() <= head {
         return Ok(other);
     }
@@ -208,13 +210,6 @@ fn parse_present(method: &Method, path: &str, query: &Query) -> Result<Attribute
     let mut found = Attributes { group, version, verb: verb_of(method).to_owned(), ..other };
     locate(&mut found, &segments[head..], &raw[head..], query)?;
     Ok(found)
-}
-
-fn without_trailing_empty<'a, 'b>(raw: &'a [&'b str]) -> &'a [&'b str] {
-    match raw {
-        [head @ .., ""] if !head.is_empty() && !head.contains(&"proxy") => head,
-        all => all,
-    }
 }
 
 fn verb_of(method: &Method) -> &'static str {
@@ -238,19 +233,16 @@ fn decode_segments(raw: &[&str], head: usize) -> Result<Vec<String>, BadPath> {
             && raw.len() == head + 3
             && raw[head] == "namespaces"
             && !is_namespace_subresource(&query::decode(raw[head + 2], false));
-        if (decoded.is_empty() && !is_all)
-            || decoded == "."
-            || decoded == ".."
-            || decoded.contains(['/', '\0'])
-        {
+        let start = head + usize::from(out.get(head).is_some_and(|first| first == "watch"));
+        let subresource_at =
+            start + if out.get(start).is_some_and(|first| first == "namespaces") { 4 } else { 2 };
+        // An extension server must find the same attributes. Later segments change them only by going up.
+        let shifts = i <= subresource_at && (decoded.is_empty() && !is_all || decoded.contains('/'));
+        if shifts || decoded.split('/').any(|part| matches!(part, "." | "..")) || decoded.contains('\0') {
             return Err(BadPath);
         }
-        // The path segment `proxy` is special only in the subresource position. In earlier positions, it is
-        // an ordinary namespace or object name.
-        let ends = decoded == "proxy" && {
-            let start = head + usize::from(out.get(head).is_some_and(|first| first == "watch"));
-            i == start + if out.get(start).is_some_and(|first| first == "namespaces") { 4 } else { 2 }
-        };
+        // In earlier positions, `proxy` is an ordinary namespace or object name.
+        let ends = decoded == "proxy" && i == subresource_at;
         out.push(decoded);
         if ends {
             break;
@@ -436,6 +428,9 @@ mod tests {
             "/apis/apps/v1/namespaces/a/deployments/",
             ["create", "apps", "v1", "a", "deployments", "", ""],
         );
+        check(M::GET, "/api/v1/namespaces/proxy/pods/", ["list", "", "v1", "proxy", "pods", "", ""]);
+        check(M::GET, "/api/v1/nodes/proxy/", ["get", "", "v1", "", "nodes", "", "proxy"]);
+        check(M::GET, "/apis/g/v1/things/a/files//b%2Fc", ["get", "g", "v1", "", "things", "files", "a"]);
         check(M::GET, "/api/v1/nodes/n%3A1", ["get", "", "v1", "", "nodes", "", "n:1"]);
     }
 
@@ -514,6 +509,9 @@ mod tests {
             "/api/v1/namespaces/../pods",
             "/api/v1/namespaces/a/pods/x/log/..",
             "/api/v1/namespaces/a/status/x/proxy/..",
+            "/apis/g/v1/things/a/files/..%2F..%2Fb",
+            "/apis/g/v1/things/a/files%2Fb",
+            "/apis/g/v1/things/a//b",
             "/api/v1/watch",
             "/api/v1/watch/namespaces/a/pods/x/exec",
             "/api/v1/watch/nodes/n/proxy/exec",
