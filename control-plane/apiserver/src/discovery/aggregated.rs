@@ -13,26 +13,22 @@ use crate::{
     rest::negotiate,
 };
 
-/// Serves aggregated discovery if the client prefers it, and otherwise calls `plain`.
+/// Serves aggregated discovery if the client accepts it, and otherwise calls `plain`. A request for protobuf gets
+/// JSON.
 pub fn or(aggregator: &Aggregator, context: &Context, plain: fn(&Context) -> Reply, core: bool) -> Reply {
+    const MEDIA: [&str; 5] =
+        ["application/json", reply::YAML, "application/vnd.kubernetes.protobuf", "application/*", "*/*"];
     for range in negotiate::parse_accept(&context.headers) {
         let aggregated = range.parameter("as") == "APIGroupDiscoveryList"
             && range.parameter("g") == "apidiscovery.k8s.io"
-            && matches!(range.media.as_str(), "application/json" | reply::YAML | "application/*" | "*/*");
+            && MEDIA.contains(&range.media.as_str());
         let is_yaml = range.media == reply::YAML;
-        if aggregated {
+        if aggregated && range.quality > 0 {
             match range.parameter("v") {
                 "v2" => return Ok(document(aggregator, context, core, "v2", is_yaml)),
                 "v2beta1" if !is_yaml => return Ok(document(aggregator, context, core, "v2beta1", false)),
                 _ => {}
             }
-        } else if range.parameters.is_empty()
-            && matches!(
-                range.media.as_str(),
-                "application/json" | "application/yaml" | "application/*" | "*/*"
-            )
-        {
-            return plain(context);
         }
     }
     plain(context)

@@ -62,7 +62,8 @@ pub struct Range {
     pub media: String,
     /// All parameters except `q`.
     pub parameters: Vec<(String, String)>,
-    quality: u32,
+    /// The `q` parameter, in thousandths.
+    pub quality: u32,
 }
 
 impl Range {

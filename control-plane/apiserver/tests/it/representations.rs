@@ -372,3 +372,17 @@ async fn discovery_is_available_as_yaml() {
     let response = cluster.admin().await.with("accept", accept).get("/apis").await;
     assert!(String::from_utf8_lossy(&response.body).contains("kind: APIGroupDiscoveryList"));
 }
+
+#[tokio::test]
+async fn aggregated_discovery_is_served_if_any_entry_accepts_it() {
+    const AGGREGATED: &str = "g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
+    let cluster = Cluster::start().await;
+    for (accept, kind) in [
+        (format!("application/json,application/json;{AGGREGATED}"), "APIGroupDiscoveryList"),
+        (format!("application/vnd.kubernetes.protobuf;{AGGREGATED}"), "APIGroupDiscoveryList"),
+        (format!("application/json,application/json;{AGGREGATED};q=0"), "APIGroupList"),
+    ] {
+        let response = cluster.admin().await.with("accept", &accept).get("/apis").await;
+        assert_eq!(response.json()["kind"], kind, "{accept}");
+    }
+}
