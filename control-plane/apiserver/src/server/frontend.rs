@@ -122,7 +122,7 @@ impl Frontend {
         remote: SocketAddr,
         mut request: Request<Incoming>,
     ) -> http::Response<Body> {
-        if is_grpc(request.headers()) {
+        if is_grpc(&request) {
             return reply::status(&browser_forbidden());
         }
         let mut from = match self.reconstruct_request(credential, request.headers_mut()) {

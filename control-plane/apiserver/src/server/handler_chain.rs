@@ -17,7 +17,7 @@ use std::{
 
 use api::Status;
 use futures::FutureExt;
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version, header};
+use http::{HeaderValue, Method, Request, StatusCode, Version, header};
 use registry::Registry;
 use tokio::sync::watch;
 use tonic::body::Body as RequestBody;
@@ -161,7 +161,7 @@ impl HandlerChain {
     /// Handles one request. Errors and panics are converted to responses.
     pub(super) async fn handle(&self, from: &Connection, mut request: Request<RequestBody>) -> Response {
         let is_head = request.method() == Method::HEAD;
-        if !is_grpc(request.headers()) {
+        if !is_grpc(&request) {
             request::fill_host(&mut request);
         }
         // Set the audit ID on the request, so that the audit entry and proxied backends see it.
@@ -189,7 +189,7 @@ impl HandlerChain {
             Ok(what) => (what, true),
             Err(_) => (Attributes::of_path(request.method(), request.uri().path()), false),
         };
-        let is_grpc = is_grpc(&headers);
+        let is_grpc = is_grpc(&request);
         let refused = |sender: &Identity, status: &Status| {
             self.executor.audit_refusal(sender, &what, &origin, status);
             if is_grpc { grpc::refusal(status) } else { rest::refusal(&headers, status) }
@@ -339,8 +339,10 @@ impl HandlerChain {
     }
 }
 
-pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
-    headers.get(header::CONTENT_TYPE).is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"))
+/// Whether the request is for this server's gRPC services. An API path may be proxied to another gRPC server.
+pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
+    request.headers().get(header::CONTENT_TYPE).is_some_and(|v| v.as_bytes().starts_with(b"application/grpc"))
+        && !matches!(request.uri().path().split('/').nth(1), Some("api" | "apis"))
 }
 
 /// Builds the response for a request rejected because the server is not ready.

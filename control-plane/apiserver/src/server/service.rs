@@ -45,7 +45,7 @@ impl ApiService {
     }
 
     fn serve(&self, request: Request<Body>) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        let is_grpc = is_grpc(request.headers());
+        let is_grpc = is_grpc(&request);
         let Some(chain) = self.chain.upgrade().filter(|chain| !chain.lifecycle.closing.is_cancelled()) else {
             return std::future::ready(Ok(unavailable(is_grpc))).boxed();
         };

@@ -187,7 +187,7 @@ async fn a_grpc_client_with_an_untrusted_certificate_is_sent_to_another_server()
     let mut from = Connection::local(Identity::anonymous());
     from.peer = crate::authn::Peer::Untrusted;
     for (media, fails_over) in [("application/grpc", true), ("application/json", false)] {
-        let request = http::Request::get(NAMESPACES).header("content-type", media);
+        let request = http::Request::post("/kontiki.objects.v1.Objects/Get").header("content-type", media);
         let response = Box::pin(server.chain.handle(&from, request.body(Default::default()).unwrap())).await;
         assert_eq!(response.headers().contains_key("kontiki-not-ready"), fails_over, "{media}");
     }

@@ -176,6 +176,8 @@ async fn extension_server_responses_are_passed_through() {
     let mut person = cluster.admin().await.with("user-agent", "curl/8").with("accept-encoding", "gzip");
     let packed = person.get(&format!("{THINGS}/packed")).await;
     assert_eq!(packed.body, "{ not gzip }");
+    let grpc_web = person.send(Method::POST, THINGS, "application/grpc-web", "").await;
+    assert_eq!(grpc_web.json()["headers"]["content-type"], "application/grpc-web");
     let led_away = person.get(&format!("{THINGS}/elsewhere")).await;
     let expected = "the backend attempted to redirect this request, which is not permitted\n";
     assert_eq!((led_away.code.as_u16(), &led_away.body[..]), (502, expected.as_bytes()));
