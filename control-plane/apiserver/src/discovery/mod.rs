@@ -166,6 +166,8 @@ fn version(served: api::KubernetesVersion) -> serde_json::Value {
         "minor": numbers.next(),
         "emulationMajor": "1",
         "emulationMinor": served.minor().to_string(),
+        "minCompatibilityMajor": "1",
+        "minCompatibilityMinor": (served.minor() - 1).to_string(),
         "gitVersion": format!("v{KUBERNETES_VERSION}+kontiki{}", env!("CARGO_PKG_VERSION")),
         "gitCommit": "",
         "gitTreeState": "clean",
@@ -225,4 +227,15 @@ pub fn respond_with_etag(
     }
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_minimum_compatibility_version_precedes_the_served_one() {
+        let version = version(api::KubernetesVersion::V1_37);
+        assert_eq!([&version["minCompatibilityMajor"], &version["minCompatibilityMinor"]], ["1", "36"]);
+    }
 }
