@@ -120,8 +120,9 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for a REST write to one object, as upstream.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(34);
 
-/// Timeout for reading request headers, as upstream.
-pub const HEADER_TIMEOUT: Duration = Duration::from_secs(32);
+/// Timeout for reading HTTP/1.1 request headers. It also runs between requests, so it equals upstream's idle
+/// timeout, which outlasts that of common proxies.
+pub const HEADER_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Timeout for a TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -171,6 +171,17 @@ async fn only_an_authenticated_client_may_leave_many_responses_unread() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_idle_http1_connection_stays_open_for_90_seconds() {
+    use tokio::io::AsyncWriteExt as _;
+    let (server, _) = start().await;
+    let (mut client, stream) = tokio::io::duplex(4096);
+    client.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+    let (from, started) = (Connection::local(Identity::anonymous()), Instant::now());
+    Box::pin(connection::serve(server.chain.clone(), stream, from)).await;
+    assert!((80..100).contains(&started.elapsed().as_secs()), "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_certificate_expires_on_an_open_connection() {
     let (server, _) = start().await;
     for (valid_for_s, code) in [(3600, 200), (-1, 401)] {
