@@ -15,7 +15,7 @@ use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
 
-use crate::{lifecycle::Lifecycle, limits, reply::BoxError, request::Attributes};
+use crate::{lifecycle::Lifecycle, limits, query::Query, reply::BoxError, request::Attributes};
 
 tokio::task_local! {
     /// The deadline of the request that the current task is executing.
@@ -37,9 +37,14 @@ pub fn after_queue(what: &Attributes, deadline: Instant) -> Instant {
     if is_write { deadline.min(Instant::now() + limits::WRITE_TIMEOUT) } else { deadline }
 }
 
+/// Returns the time that a request has. A long-running one cannot shorten it.
+pub fn allotted(what: &Attributes, query: Option<&Query>) -> Result<Duration, Status> {
+    request_timeout(query.filter(|_| !what.is_long_running()).and_then(|query| query.get("timeout")))
+}
+
 /// Returns the request timeout for a `timeout` query parameter. A client can shorten the server's limit but
 /// not extend it.
-pub fn request_timeout(timeout: Option<&str>) -> Result<Duration, Status> {
+fn request_timeout(timeout: Option<&str>) -> Result<Duration, Status> {
     let Some(text) = timeout.filter(|text| !text.is_empty()) else { return Ok(limits::REQUEST_TIMEOUT) };
     let nanoseconds = go_duration::parse_nanos(text).ok_or_else(|| {
         Status::bad_request(format!(

@@ -84,6 +84,8 @@ pub enum Protocol<'a> {
         headers: &'a HeaderMap,
         /// Whether the request is made while serving another request, which already holds a seat.
         is_nested: bool,
+        /// When authentication started. The request's timeout counts from then.
+        arrived: Instant,
     },
     /// `kontiki.objects.v1`.
     Grpc,
@@ -192,9 +194,11 @@ impl Executor {
     ) -> Executed<T> {
         let Request { requester, impersonator, what, origin, .. } = request;
         let Readiness { registry, authorizer, flow_control, .. } = &*self.readiness;
-        let (query, headers, is_nested) = match request.protocol {
-            Protocol::Rest { query, headers, is_nested } => (Some(query), Some(headers), is_nested),
-            Protocol::Grpc => (None, None, false),
+        let (query, headers, is_nested, arrived) = match request.protocol {
+            Protocol::Rest { query, headers, is_nested, arrived } => {
+                (Some(query), Some(headers), is_nested, arrived)
+            }
+            Protocol::Grpc => (None, None, false, Instant::now()),
         };
         let sender = impersonator.map_or(requester, |(sender, _)| sender);
         self.auditor.wait_for_capacity(sender, what).await;
@@ -205,11 +209,10 @@ impl Executor {
             if requester.is_anonymous() && !is_public && !request::is_issuer_discovery(what) {
                 entry.record_decision(authorizer.deny_anonymous(requester, what))?;
             }
-            let allotted =
-                deadline::request_timeout(query.filter(|_| !is_long).and_then(|q| q.get("timeout")))?;
-            let (deadline, mut seats) = (Instant::now() + allotted, None);
+            let allotted = deadline::allotted(what, query)?;
+            let (deadline, mut seats) = (arrived + allotted, None);
             if !is_nested {
-                let wait_max = allotted / limits::QUEUE_WAIT_DIVISOR;
+                let wait_max = (allotted / limits::QUEUE_WAIT_DIVISOR).saturating_sub(arrived.elapsed());
                 let entering = flow_control.enter(registry, &class, requester, what, wait_max);
                 let entered = entering.instrument(traces::stage("priority and fairness")).await;
                 seats = entered.inspect_err(|_| _ = self.metrics.rejected.inc())?;
@@ -360,7 +363,7 @@ impl Executor {
     }
 
     /// Fails `work` with a timeout status at the deadline.
-    fn until<T>(
+    pub fn until<T>(
         &self,
         deadline: Instant,
         work: impl Future<Output = Result<T, Status>>,

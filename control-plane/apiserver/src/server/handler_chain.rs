@@ -12,14 +12,13 @@
 use std::{
     panic::AssertUnwindSafe,
     sync::{Arc, atomic::AtomicBool},
-    time::Instant,
 };
 
 use api::Status;
 use futures::FutureExt;
-use http::{HeaderValue, Method, Request, StatusCode, Version, header};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version, header};
 use registry::Registry;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 use tonic::body::Body as RequestBody;
 
 use super::{Error, connection::Connection, frontend};
@@ -37,6 +36,7 @@ use crate::{
     connect::node::NodeClient,
     context::Context,
     credentials::Credentials,
+    deadline,
     dialer::{self, Dialer},
     discovery,
     endpoint::{LongRunning, Services},
@@ -45,6 +45,7 @@ use crate::{
     grpc,
     inflight::Inflight,
     lifecycle::{Lifecycle, STOPPED},
+    limits,
     metrics::Metrics,
     options::{Options, PemError},
     presentation::format_response,
@@ -213,11 +214,14 @@ impl HandlerChain {
             return refused(&Identity::default(), &unauthorized());
         }
         let (certificate, annotations) = (from.certificate.as_ref(), &origin.annotations);
-        let sender =
-            match self.authenticator.authenticate(&from.peer, certificate, &headers, annotations).await {
-                Ok(sender) => sender,
-                Err(status) => return refused(&Identity::default(), &status),
-            };
+        // An invalid timeout is reported only to an authenticated client.
+        let arrived = Instant::now();
+        let deadline = arrived + deadline::allotted(&what, Some(&query)).unwrap_or(limits::REQUEST_TIMEOUT);
+        let authentication = self.authenticator.authenticate(&from.peer, certificate, &headers, annotations);
+        let sender = match self.executor.until(deadline, authentication).await {
+            Ok(sender) => sender,
+            Err(status) => return refused(&Identity::default(), &status),
+        };
         // The gRPC API has no anonymous calls.
         if sender.is_anonymous() && (is_grpc || self.authenticator.refuses_anonymous(&what.path)) {
             return refused(&Identity::default(), &unauthorized());
@@ -228,7 +232,8 @@ impl HandlerChain {
             self.discovery.metrics.client_certificate(not_after);
         }
         let action = (!is_grpc).then_some(&what);
-        let impersonation = match self.impersonate(&sender, &headers, action, &origin).await {
+        let impersonating = self.impersonate(&sender, &headers, action, &origin);
+        let impersonation = match self.executor.until(deadline, impersonating).await {
             Ok(impersonation) => impersonation,
             Err(status) => return refused(&sender, &status),
         };
@@ -272,6 +277,7 @@ impl HandlerChain {
                 query: &context.query,
                 headers: &context.headers,
                 is_nested: from.is_nested,
+                arrived,
             },
         };
         let Executed { result, class } =

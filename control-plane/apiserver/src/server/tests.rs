@@ -182,6 +182,32 @@ async fn an_idle_http1_connection_stays_open_for_90_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_timeout_of_a_request_includes_its_authentication() {
+    struct Slow;
+    #[async_trait::async_trait]
+    impl Authenticator for Slow {
+        async fn authenticate(
+            &self,
+            _: &str,
+        ) -> Result<Option<registry::Caller>, Box<dyn std::error::Error + Send + Sync>> {
+            sleep(Duration::from_secs(2)).await;
+            Ok(Some(registry::Caller::new("admin", &["system:masters"])))
+        }
+    }
+    let (server, _) = start().await;
+    server.chain.authenticator.custom.get_or_init(|| Arc::new(Slow));
+    let mut from = Connection::local(Identity::anonymous());
+    from.peer = crate::authn::Peer::Unknown;
+    for timeout_s in [1, 3] {
+        let request = http::Request::get(format!("{NAMESPACES}?resourceVersion=99999&timeout={timeout_s}s"));
+        let request = request.header("authorization", "Bearer x").body(Default::default()).unwrap();
+        let started = Instant::now();
+        let response = Box::pin(server.chain.handle(&from, request)).await;
+        assert_eq!((response.status().as_u16(), started.elapsed().as_secs()), (504, timeout_s));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_client_certificate_expires_on_an_open_connection() {
     let (server, _) = start().await;
     for (valid_for_s, code) in [(3600, 200), (-1, 401)] {
