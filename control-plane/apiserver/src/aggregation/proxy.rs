@@ -171,17 +171,21 @@ async fn send(
 
 /// Creates a client for `backend`, which authenticates with `identity`.
 fn new_client(connector: &Connector, backend: &Backend, identity: &FrontProxy) -> Result<Client, String> {
-    let trust = match backend.insecure {
-        true => Trust::insecure(),
-        false if backend.bundle.trim_ascii().is_empty() => Trust::system(),
-        false => Trust::bundle(&backend.bundle).map_err(|why| why.to_string())?,
-    };
+    let trust = trust(backend)?;
     let own =
         resolver(identity.certificates.clone(), identity.key.clone_key()).map_err(|why| why.to_string())?;
     Ok(Client::builder(Arc::new(trust.builder().with_client_cert_resolver(own)))
         .dial(connector.dial(Some(backend.service.clone())))
         .connect_timeout(limits::HANDSHAKE_TIMEOUT)
         .build())
+}
+
+fn trust(backend: &Backend) -> Result<Trust, String> {
+    match backend.insecure {
+        true => Ok(Trust::insecure()),
+        false if backend.bundle.is_empty() => Ok(Trust::system()),
+        false => Trust::bundle(&backend.bundle).map_err(|why| why.to_string()),
+    }
 }
 
 /// Encodes the user as `X-Remote-*` headers. Fails if any header is invalid, because omitting it could change
@@ -228,5 +232,11 @@ mod tests {
         assert!(
             identity(&Identity::new("eve\r\nX-Remote-User: admin", &[])).unwrap_err().contains("invalid")
         );
+    }
+
+    #[test]
+    fn a_blank_bundle_does_not_select_the_system_roots() {
+        let service = crate::webhook::Service { namespace: "n".into(), name: "s".into(), port: 443 };
+        assert!(trust(&Backend { service, bundle: b"\n".to_vec(), insecure: false }).is_err());
     }
 }
