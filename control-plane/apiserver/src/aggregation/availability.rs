@@ -268,8 +268,8 @@ async fn refresh_discovery(aggregator: &Aggregator, one: &Registered) -> Result<
     outcome.map(drop)
 }
 
-/// Fetches an extension server's discovery document. A server is available even if the document is invalid. On
-/// failure, returns the condition's reason and message.
+/// Fetches an extension server's discovery document. A server is available even if the document is invalid, slow
+/// or too large. On failure, returns the condition's reason and message.
 async fn fetch_discovery(
     aggregator: &Aggregator,
     backend: &Backend,
@@ -303,11 +303,9 @@ async fn fetch_discovery(
         // Each new connection goes to the next endpoint, so one broken replica does not fail the check.
         let attempt = |number: u32| async move {
             tokio::time::sleep(limits::AVAILABILITY_STAGGER * number).await;
-            let response =
-                proxy::read(aggregator, requester, backend, path, JSON, limits::DISCOVERY_BYTES_MAX).await;
-            let why = match response {
-                Ok((code, body)) if code.is_success() => return Ok(body),
-                Ok((code, _)) => format!("bad status: {}", code.as_u16()),
+            let why = match proxy::open(aggregator, requester, backend, path, JSON).await {
+                Ok(response) if response.status().is_success() => return Ok(response.into_body()),
+                Ok(response) => format!("bad status: {}", response.status().as_u16()),
                 Err(why) => why,
             };
             // Do not reuse a connection to a broken replica.
@@ -316,13 +314,13 @@ async fn fetch_discovery(
         };
         let attempts: Vec<_> =
             (0..limits::AVAILABILITY_ATTEMPTS).map(|number| attempt(number).boxed()).collect();
-        let (body, _) = future::select_ok(attempts).await?;
-        Ok(api::json::from_slice::<Value>(&body).ok())
+        future::select_ok(attempts).await.map(|(body, _)| body)
     };
-    match tokio::time::timeout(limits::AVAILABILITY_TIMEOUT, work).await {
-        Ok(result) => result,
-        Err(_) => Err(failed("context deadline exceeded".into())),
-    }
+    let deadline = tokio::time::Instant::now() + limits::AVAILABILITY_TIMEOUT;
+    let body = tokio::time::timeout_at(deadline, work).await;
+    let body = body.unwrap_or_else(|_| Err(failed("context deadline exceeded".into())))?;
+    let json = tokio::time::timeout_at(deadline, http_client::read(body, limits::DISCOVERY_BYTES_MAX)).await;
+    Ok(json.ok().and_then(|json| api::json::from_slice(&json.ok()?).ok()))
 }
 
 /// Sets the `Available` condition. Returns the name and new revision of the APIService if it was updated.

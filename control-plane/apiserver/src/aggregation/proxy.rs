@@ -144,12 +144,23 @@ pub(super) async fn read(
     accept: &'static str,
     bytes_max: usize,
 ) -> Result<(http::StatusCode, Bytes), String> {
-    let mut request = request(Method::GET, backend, path, requester)?;
-    request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(accept));
-    let response = send(aggregator, backend, request).await?;
+    let response = open(aggregator, requester, backend, path, accept).await?;
     let code = response.status();
     let body = http_client::read(response.into_body(), bytes_max).await;
     Ok((code, body.map_err(|why| format!("reading the response: {why}"))?))
+}
+
+/// Sends a GET request and waits for the response headers.
+pub(super) async fn open(
+    aggregator: &Aggregator,
+    requester: &Identity,
+    backend: &Backend,
+    path: &str,
+    accept: &'static str,
+) -> Result<http::Response<Incoming>, String> {
+    let mut request = request(Method::GET, backend, path, requester)?;
+    request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(accept));
+    send(aggregator, backend, request).await
 }
 
 fn host(backend: &Backend) -> String {

@@ -57,7 +57,7 @@ async fn echo_request(mut request: Request<Incoming>, connection: usize) -> http
         "/apis/behind.io/v1" => json!({"resources": [{"name": "things", "kind": "Thing", "verbs": ["get"]},
             {"name": "workers/load", "kind": "Load", "verbs": ["get"]}]}),
         "/apis/behind.io/v4" => json!({"resources": []}),
-        "/apis/behind.io/v3" => json!({"resources": [], "padding": "x".repeat(5 << 20)}),
+        "/apis/behind.io/v3" => return Ok(response.body(Full::from(vec![b' '; 33 << 20])).unwrap()),
         "/apis" if echoed["headers"]["accept"].to_string().contains("APIGroupDiscoveryList") => {
             let version =
                 |name: &str| json!({"version": name, "resources": [{"resource": "jobs", "verbs": ["get"]}]});
