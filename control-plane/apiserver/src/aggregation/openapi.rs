@@ -1,7 +1,7 @@
 //! OpenAPI documents of extension servers. They are fetched on demand, and only the parts for the server's
 //! own group are used.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use api::Status;
 use bytes::Bytes;
@@ -11,10 +11,20 @@ use serde_json::{Value, json};
 use super::{Aggregator, Backend, availability::own_identity, extension_server, proxy};
 use crate::{limits, reply::JSON};
 
+/// Fetches a document on which the checks or the documents of other servers wait.
 async fn fetch(aggregator: &Aggregator, backend: &Backend, path: &str) -> Result<Bytes, String> {
+    fetch_within(aggregator, backend, path, limits::AVAILABILITY_TIMEOUT).await
+}
+
+async fn fetch_within(
+    aggregator: &Aggregator,
+    backend: &Backend,
+    path: &str,
+    timeout: Duration,
+) -> Result<Bytes, String> {
     let requester = own_identity();
     let read = proxy::read(aggregator, &requester, backend, path, JSON, limits::EXTENSION_RESPONSE_BYTES_MAX);
-    let response = tokio::time::timeout(limits::AVAILABILITY_TIMEOUT, read).await;
+    let response = tokio::time::timeout(timeout, read).await;
     let (code, body) = response.map_err(|_| "context deadline exceeded")??;
     if code.is_success() { Ok(body) } else { Err(format!("bad status: {}", code.as_u16())) }
 }
@@ -65,7 +75,8 @@ pub async fn v3_document(aggregator: &Aggregator, group: &str, version: &str) ->
     let is_listed = v3_index(aggregator).iter().any(|(listed, _)| *listed == path);
     let to = extension_server(&aggregator.registry, &format!("/{path}")).filter(|_| is_listed);
     let to = to.ok_or_else(Status::no_such_resource)?;
-    let document = match fetch(aggregator, &to.backend, &format!("/openapi/v3/{path}")).await {
+    let path = format!("/openapi/v3/{path}");
+    let document = match fetch_within(aggregator, &to.backend, &path, limits::REQUEST_TIMEOUT).await {
         Err(why) => converted(aggregator, &to.backend, group, version).await.ok_or(why),
         fetched => fetched,
     };
