@@ -47,12 +47,11 @@ pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown
             // time and the clock may have been adjusted since the certificate was issued.
             let age = jiff::Timestamp::now().duration_since(issued_at);
             let is_old = age.is_negative() || age.unsigned_abs() > limits::FRONT_PROXY_AGE_MAX;
-            let is_missing = aggregator.identity.load().is_none();
-            if is_old
-                || is_missing
-                || trusted != published
-                || identity::was_deleted(&aggregator.registry).await
-            {
+            let is_missing = match &*aggregator.identity.load_full() {
+                Some(identity) => identity::is_damaged(&aggregator.registry, identity).await,
+                None => true,
+            };
+            if is_old || is_missing || trusted != published {
                 match identity::load_or_create(&aggregator.registry, &caller(), &trusted).await {
                     Ok(identity) => {
                         aggregator.identity.store(Arc::new(Some(identity)));

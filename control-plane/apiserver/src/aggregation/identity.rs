@@ -27,6 +27,8 @@ const NAME: &str = "front-proxy-client";
 pub struct FrontProxy {
     pub certificates: Vec<CertificateDer<'static>>,
     pub key: Arc<PrivateKeyDer<'static>>,
+    /// The data of the ConfigMap that tells extension servers to trust the certificate.
+    published: Value,
 }
 
 fn target(plural: &str, name: &str) -> Target {
@@ -41,9 +43,21 @@ async fn read(registry: &Registry, target: &Target) -> Result<Option<Value>, Sta
     }
 }
 
-/// Whether the published configuration is known to be missing.
-pub async fn was_deleted(registry: &Registry) -> bool {
-    matches!(read(registry, &target("configmaps", CONFIG)).await, Ok(None))
+/// Whether the ConfigMap is known to lack something that was published for `identity`.
+pub async fn is_damaged(registry: &Registry, identity: &FrontProxy) -> bool {
+    let stored = read(registry, &target("configmaps", CONFIG)).await;
+    stored.is_ok_and(|stored| !has_values(&stored.unwrap_or_default()["data"], &identity.published))
+}
+
+/// Whether `stored` has the published value of each key, possibly among others. One of the client CAs is enough,
+/// because servers would otherwise overwrite each other during a rotation.
+fn has_values(stored: &Value, published: &Value) -> bool {
+    published.as_object().into_iter().flatten().all(|(key, ours)| {
+        let [stored, ours] = [&stored[key], ours].map(|value| value.as_str().unwrap_or_default());
+        // Each list has one item.
+        let mut items = ours.trim_matches(['[', ']']).split("-----END CERTIFICATE-----").map(str::trim);
+        ours.is_empty() || items.any(|item| !item.is_empty() && stored.contains(item))
+    })
 }
 
 /// Loads or creates the front-proxy CA, publishes it, and issues a client certificate.
@@ -78,26 +92,21 @@ pub async fn load_or_create(
         String::from_utf8(bytes).map_err(Status::internal)
     };
     let authority = Authority::from_pem(&text("tls.crt")?, &text("tls.key")?).map_err(Status::internal)?;
-    publish(registry, caller, &options, client_ca, authority.certificate()).await?;
+    let published = configuration(client_ca, authority.certificate());
+    publish(registry, caller, &options, &published).await?;
     let issued = authority.issue_client(NAME, &[]).map_err(Status::internal)?;
     let certificates: Result<Vec<_>, _> =
         CertificateDer::pem_slice_iter(issued.certificate.as_bytes()).collect();
     let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).map_err(Status::internal)?;
-    Ok(FrontProxy { certificates: certificates.map_err(Status::internal)?, key: Arc::new(key) })
+    Ok(FrontProxy { certificates: certificates.map_err(Status::internal)?, key: Arc::new(key), published })
 }
 
 fn registry_secrets() -> api::GroupResource {
     api::GroupResource { group: String::new(), resource: "secrets".into() }
 }
 
-async fn publish(
-    registry: &Registry,
-    caller: &Caller,
-    options: &WriteOptions,
-    client_ca: &str,
-    authority: &str,
-) -> Result<(), Status> {
-    let data = json!({
+fn configuration(client_ca: &str, authority: &str) -> Value {
+    json!({
         "client-ca-file": client_ca,
         "requestheader-allowed-names": json!([NAME]).to_string(),
         "requestheader-client-ca-file": authority,
@@ -105,7 +114,15 @@ async fn publish(
         "requestheader-group-headers": r#"["X-Remote-Group"]"#,
         "requestheader-uid-headers": r#"["X-Remote-Uid"]"#,
         "requestheader-username-headers": r#"["X-Remote-User"]"#,
-    });
+    })
+}
+
+async fn publish(
+    registry: &Registry,
+    caller: &Caller,
+    options: &WriteOptions,
+    data: &Value,
+) -> Result<(), Status> {
     let config = target("configmaps", CONFIG);
     let Some(mut found) = read(registry, &config).await? else {
         let body = json!({"metadata": {"name": CONFIG}, "data": data});
@@ -115,9 +132,31 @@ async fn publish(
             _ => Ok(()),
         };
     };
-    if found.get("data") != Some(&data) {
-        found["data"] = data;
+    if found.get("data") != Some(data) {
+        found["data"] = data.clone();
         registry.update(caller, &config, found, options).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_removal_of_a_published_value_is_repaired() {
+        let pem = |name: &str| format!("-----BEGIN CERTIFICATE-----\n{name}\n-----END CERTIFICATE-----\n");
+        let published = configuration(&(pem("old") + &pem("new")), &pem("proxy"));
+        for (key, value, is_intact) in [
+            ("client-ca-file", json!(pem("new")), true),
+            ("client-ca-file", json!(pem("other")), false),
+            ("requestheader-client-ca-file", Value::Null, false),
+            ("requestheader-allowed-names", json!(r#"["other","front-proxy-client"]"#), true),
+            ("requestheader-allowed-names", json!("[]"), false),
+        ] {
+            let mut stored = published.clone();
+            stored[key] = value;
+            assert_eq!(has_values(&stored, &published), is_intact, "{stored}");
+        }
+    }
 }
