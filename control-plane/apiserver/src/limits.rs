@@ -462,7 +462,7 @@ pub const WARNING_CHARS_TRUNCATED: usize = 256;
 pub const AVAILABILITY_PERIOD: Duration = Duration::from_secs(30);
 /// First delay after a failed availability check. A new pod is often ready just before it listens.
 pub const AVAILABILITY_RETRY_MIN: Duration = Duration::from_millis(500);
-/// Maximum interval between availability checks while any extension server is unavailable.
+/// Maximum interval between the availability checks of an unavailable extension server.
 pub const AVAILABILITY_RETRY: Duration = Duration::from_secs(5);
 /// Polling interval for APIService changes. Each poll takes microseconds.
 pub const AVAILABILITY_POLL: Duration = Duration::from_millis(500);

@@ -10,6 +10,7 @@ use futures::{FutureExt as _, StreamExt as _, future, stream};
 use prometheus_text::{Format, Kind, Page};
 use registry::{Caller, Registry, WriteOptions, bootstrap};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -40,7 +41,7 @@ pub(super) fn own_identity() -> Identity {
 pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown: CancellationToken) {
     let work = async {
         let (mut issued_at, mut published) = (jiff::Timestamp::now(), String::new());
-        let mut previous = None;
+        let mut checks = Checks::new();
         loop {
             let trusted = client_ca.read().unwrap_or_else(|_| published.clone());
             // Measure the certificate's age with the wall clock, because its validity period is in wall-clock
@@ -66,8 +67,8 @@ pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown
             let (catalog, backends) =
                 (aggregator.registry.catalog(), Backends::read(&aggregator.registry).await);
             restore(&aggregator).await;
-            let all_available = probe_all(&aggregator, &mut seen).await;
-            let period = next_period(all_available, previous);
+            let next = probe_due(&aggregator, &backends, &mut checks).await;
+            seen.extend(checks.iter().map(|(name, check)| (name.clone(), check.revision)));
             // Wake up early after a change, because a client that has just registered or started an extension
             // server is waiting for the `Available` condition.
             let changed = async {
@@ -79,19 +80,34 @@ pub async fn follow(aggregator: Arc<Aggregator>, client_ca: crate::Pem, shutdown
                     tokio::time::sleep(limits::AVAILABILITY_POLL).await;
                 }
             };
-            let has_elapsed = tokio::time::timeout(period, changed).await.is_err();
-            previous = (has_elapsed && !all_available).then_some(period);
+            _ = tokio::time::timeout_at(next, changed).await;
         }
     };
     shutdown.run_until_cancelled(work).await;
 }
 
-/// Returns the delay before the next check. `previous` is the last retry delay, unless a success or a change has
-/// reset the backoff.
-fn next_period(all_available: bool, previous: Option<Duration>) -> Duration {
-    if all_available {
-        return limits::AVAILABILITY_PERIOD;
+/// The last check of each extension server, by the name of its APIService.
+type Checks = BTreeMap<String, Check>;
+
+/// What a check was based on, and when the next one is due.
+struct Check {
+    /// The revision of the APIService, after any update of its condition.
+    revision: i64,
+    has_endpoint: bool,
+    /// The delay before the next check, if this one failed.
+    retry: Option<Duration>,
+    due: Instant,
+}
+
+impl Check {
+    fn is_about(&self, revision: i64, has_endpoint: bool) -> bool {
+        self.revision >= revision && self.has_endpoint == has_endpoint
     }
+}
+
+/// Returns the delay after a failed check. `previous` is the last one, unless a success or a change has reset the
+/// backoff.
+fn next_retry(previous: Option<Duration>) -> Duration {
     previous.map_or(limits::AVAILABILITY_RETRY_MIN, |previous| (previous * 2).min(limits::AVAILABILITY_RETRY))
 }
 
@@ -206,30 +222,41 @@ pub(super) fn registered_services(registry: &Registry) -> Option<Vec<Registered>
     Some(registered.collect())
 }
 
-/// Probes all extension servers, updates their APIServices, and adds the written revisions to `seen`. Returns
-/// whether all are available.
-async fn probe_all(aggregator: &Aggregator, seen: &mut Revisions) -> bool {
-    let Some(all) = registered_services(&aggregator.registry) else { return false };
+/// Probes the extension servers that have changed or whose check is due, and updates their APIServices. Returns
+/// when the next check is due.
+async fn probe_due(aggregator: &Aggregator, backends: &Backends, checks: &mut Checks) -> Instant {
+    let Some(mut all) = registered_services(&aggregator.registry) else {
+        return Instant::now() + limits::AVAILABILITY_RETRY_MIN;
+    };
     aggregator.discovered.lock().retain(|key, _| all.iter().any(|one| one.key == *key));
     let name = |one: &Registered| api::meta::name(&one.api_service).to_owned();
     aggregator.outages.lock().retain(|known, _| all.iter().any(|one| name(one) == *known));
+    let has_endpoint =
+        |one: &Registered| backends.0.iter().any(|(of, is_ready)| *is_ready && *of == one.backend.service);
+    checks.retain(|known, check| {
+        all.iter().any(|one| name(one) == *known && check.is_about(one.revision, has_endpoint(one)))
+    });
+    all.retain(|one| checks.get(&name(one)).is_none_or(|check| check.due <= Instant::now()));
+    let previous = &*checks;
     let probe = |one: Registered| async move {
+        let (name, has_endpoint) = (name(&one), has_endpoint(&one));
         // Refresh discovery before setting the `Available` condition, so that clients that see the condition
         // also see the updated discovery data.
         let learned = refresh_discovery(aggregator, &one).await;
         let reason = learned.as_ref().err().map(|(reason, _)| *reason);
-        aggregator.outages.lock().entry(name(&one)).or_default().record_outage(reason);
+        aggregator.outages.lock().entry(name.clone()).or_default().record_outage(reason);
         let written = match &learned {
             Ok(()) => set_condition(aggregator, one.api_service, "True", "Passed", "all checks passed").await,
             Err((reason, why)) => set_condition(aggregator, one.api_service, "False", reason, why).await,
         };
-        (learned.is_ok(), written)
+        let retry = reason.map(|_| next_retry(previous.get(&name).and_then(|check| check.retry)));
+        let due = Instant::now() + retry.unwrap_or(limits::AVAILABILITY_PERIOD);
+        (name, Check { revision: written.unwrap_or(one.revision), has_endpoint, retry, due })
     };
-    let outcomes: Vec<_> =
+    let done: Vec<_> =
         stream::iter(all).map(probe).buffer_unordered(limits::AVAILABILITY_PARALLEL).collect().await;
-    let all_available = outcomes.iter().all(|(is_healthy, _)| *is_healthy);
-    seen.extend(outcomes.into_iter().filter_map(|(_, written)| written));
-    all_available
+    checks.extend(done);
+    checks.values().map(|check| check.due).fold(Instant::now() + limits::AVAILABILITY_PERIOD, Instant::min)
 }
 
 /// Probes the extension servers that another API server has marked available since this server last probed
@@ -249,7 +276,7 @@ pub async fn catch_up(aggregator: &Aggregator) {
 /// Fetches and caches the discovery document of one extension server.
 async fn refresh_discovery(aggregator: &Aggregator, one: &Registered) -> Result<(), (&'static str, String)> {
     let (group, version) = &one.key;
-    let deadline = tokio::time::Instant::now() + limits::AVAILABILITY_TIMEOUT;
+    let deadline = Instant::now() + limits::AVAILABILITY_TIMEOUT;
     let outcome = fetch_discovery(aggregator, &one.backend, &format!("/apis/{group}/{version}")).await;
     let list = outcome.as_ref().ok().and_then(Option::as_ref);
     let mut resources = list.and_then(discovery::from_resource_list);
@@ -315,21 +342,21 @@ async fn fetch_discovery(
             (0..limits::AVAILABILITY_ATTEMPTS).map(|number| attempt(number).boxed()).collect();
         future::select_ok(attempts).await.map(|(body, _)| body)
     };
-    let deadline = tokio::time::Instant::now() + limits::AVAILABILITY_TIMEOUT;
+    let deadline = Instant::now() + limits::AVAILABILITY_TIMEOUT;
     let body = tokio::time::timeout_at(deadline, work).await;
     let body = body.unwrap_or_else(|_| Err(failed("context deadline exceeded".into())))?;
     let json = tokio::time::timeout_at(deadline, http_client::read(body, limits::DISCOVERY_BYTES_MAX)).await;
     Ok(json.ok().and_then(|json| api::json::from_slice(&json.ok()?).ok()))
 }
 
-/// Sets the `Available` condition. Returns the name and new revision of the APIService if it was updated.
+/// Sets the `Available` condition. Returns the new revision of the APIService if it was updated.
 async fn set_condition(
     aggregator: &Aggregator,
     mut api_service: Value,
     status: &str,
     reason: &str,
     message: &str,
-) -> Option<(String, i64)> {
+) -> Option<i64> {
     let conditions =
         api_service.pointer("/status/conditions").and_then(Value::as_array).cloned().unwrap_or_default();
     let before = conditions.iter().find(|condition| condition["type"] == "Available");
@@ -357,7 +384,7 @@ async fn set_condition(
         |why| tracing::debug!(name, %why, "failed to update the availability of the APIService"),
     );
     let written: Value = api::json::from_slice(&written.ok()?.json).ok()?;
-    Some((name, api::meta::resource_version(&written).parse().ok()?))
+    api::meta::resource_version(&written).parse().ok()
 }
 
 #[cfg(test)]
@@ -367,7 +394,7 @@ mod tests {
     #[test]
     fn a_failed_check_is_retried_with_backoff() {
         for (previous_ms, expected_ms) in [(None, 500), (Some(500), 1000), (Some(4000), 5000)] {
-            assert_eq!(next_period(false, previous_ms.map(Duration::from_millis)).as_millis(), expected_ms);
+            assert_eq!(next_retry(previous_ms.map(Duration::from_millis)).as_millis(), expected_ms);
         }
     }
 }

@@ -20,6 +20,11 @@ const THINGS: &str = "/apis/behind.io/v1/things";
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
+thread_local! {
+    /// The availability checks of `behind.io/v1`. Each test runs its servers on its own thread.
+    static CHECKS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
 /// Echoes the request and its connection number as JSON.
 async fn echo_request(mut request: Request<Incoming>, connection: usize) -> https::Reply {
     let headers: Value = request
@@ -31,6 +36,7 @@ async fn echo_request(mut request: Request<Incoming>, connection: usize) -> http
         .collect::<serde_json::Map<_, _>>()
         .into();
     let path = request.uri().path().to_owned();
+    CHECKS.set(CHECKS.get() + usize::from(path == "/apis/behind.io/v1"));
     if connection == 0 {
         // The first connection reaches a broken replica.
         return Ok(Response::builder().status(500).body(Full::default()).unwrap());
@@ -189,6 +195,27 @@ async fn extension_server_responses_are_passed_through() {
         gone.code == 503 && gone.body == "service unavailable\n"
     })
     .await;
+}
+
+#[tokio::test]
+async fn an_unavailable_extension_server_causes_no_checks_of_the_others() {
+    let cluster = Cluster::start().await;
+    behind(&cluster).await;
+    let mut admin = cluster.admin().await;
+    let before = CHECKS.get();
+    let mut broken = admin.get(&format!("{SERVICES}/v1.behind.io")).await.json();
+    broken["metadata"] = json!({"name": "v9.behind.io"});
+    (broken["spec"]["version"], broken["spec"]["service"]["name"]) = (json!("v9"), json!("none"));
+    admin.create(SERVICES, &broken).await;
+    for (service, reason) in [("none", "ServiceNotFound"), ("behind", "Passed")] {
+        let path = format!("{SERVICES}/v9.behind.io");
+        admin.merge(&path, json!({"spec": {"service": {"name": service}}}).to_string()).await;
+        wait_for(reason, async || {
+            admin.get(&path).await.json()["status"]["conditions"][0]["reason"] == reason
+        })
+        .await;
+    }
+    assert_eq!(CHECKS.get(), before);
 }
 
 #[tokio::test]
