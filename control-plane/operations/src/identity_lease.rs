@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
-use crate::presence::{leases, server_identity, upsert, write_options};
+use crate::presence::{delete_object, leases, server_identity, upsert, write_options};
 
 const NAMESPACE: &str = "kube-system";
 const LABEL: &str = "apiserver.kubernetes.io/identity";
@@ -54,6 +54,11 @@ impl Holder {
         }
         Ok(())
     }
+}
+
+/// Deletes the Lease of a server that is leaving the cluster.
+pub(crate) async fn delete(registry: &Registry, server: &str) -> Result<(), Status> {
+    delete_object(registry, Target::new(leases(), NAMESPACE, &lease_name(server))).await
 }
 
 async fn delete_expired(registry: &Registry) -> Result<(), Status> {
@@ -111,5 +116,17 @@ mod tests {
                 json!({"renewTime": "2026-01-01T00:00:00.000000Z", "leaseDurationSeconds": lifetime_s});
             assert_eq!(is_expired(&spec, now), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn a_server_that_leaves_the_cluster_loses_its_lease() {
+        let kv = std::sync::Arc::new(store_client::memory::MemoryKv::new());
+        let registry = Registry::start(kv, Default::default(), Default::default()).await.unwrap();
+        registry::bootstrap::ensure(&registry).await.unwrap();
+        Holder::new("a", ([192, 0, 2, 1], 6443).into()).renew(&registry, true).await.unwrap();
+        let target = Target::new(leases(), NAMESPACE, &lease_name("a"));
+        registry.get(&target, "").await.unwrap();
+        crate::presence::forget(&registry, "a").await.unwrap();
+        assert_eq!(registry.get(&target, "").await.unwrap_err().code, 404);
     }
 }

@@ -226,8 +226,9 @@ pub fn published_lags(registry: &Registry, leader: &str) -> Option<BTreeMap<Stri
     api::json::from_str(api::meta::annotation(&lease, LAGS)?).ok()
 }
 
-/// Deletes the Lease of a server that is leaving the cluster.
+/// Deletes the Leases of a server that is leaving the cluster.
 pub(crate) async fn forget(registry: &Registry, name: &str) -> Result<(), Status> {
+    identity_lease::delete(registry, name).await?;
     delete_object(registry, Target::new(leases(), NAMESPACE, &lease_name(name))).await
 }
 
