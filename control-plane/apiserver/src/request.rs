@@ -66,20 +66,6 @@ impl Attributes {
         self.moment.is_some() && self.is_resource() && self.is_read_only()
     }
 
-    /// Whether this targets `serviceaccounts/token`, which the API server handles instead of the registry.
-    pub fn is_token_request(&self) -> bool {
-        self.group.is_empty() && self.resource == "serviceaccounts" && self.subresource == "token"
-    }
-
-    /// Whether this targets a log, exec, attach, port-forward or proxy subresource.
-    pub fn is_connect(&self) -> bool {
-        matches!(
-            (self.group.as_str(), self.resource.as_str(), self.subresource.as_str()),
-            ("", "pods", "log" | "exec" | "attach" | "portforward" | "proxy")
-                | ("", "services" | "nodes", "proxy")
-        )
-    }
-
     /// Whether this lists or watches `podaddresses`, a view of pods that is not in the resource catalog.
     pub fn is_pod_addresses(&self) -> bool {
         let resource = (self.group.as_str(), self.version.as_str(), self.resource.as_str());

@@ -3,7 +3,7 @@
 
 use api::{Reason, Status};
 use registry::{
-    Registry,
+    Registry, ServedBy,
     past::{self, PointInTime},
 };
 
@@ -11,7 +11,8 @@ use crate::{authn::Identity, readiness::Readiness, request::Attributes};
 
 /// Returns the registry's state at the point in time of an authorized request.
 pub async fn view(server: &Readiness, requester: &Identity, what: &Attributes) -> Result<Registry, Status> {
-    let moment = what.moment.filter(|_| what.is_read_only() && !what.is_connect());
+    let served_by = server.registry.catalog().get(&what.gvr()).map(|row| row.served_by(&what.subresource));
+    let moment = what.moment.filter(|_| what.is_read_only() && served_by != Some(ServedBy::Connection));
     let registry = match server.registry.at(moment.ok_or_else(past::read_only)?).await {
         // If the requested point in time is invalid or unavailable, serve the current discovery documents.
         // Clients hide the cause of discovery errors, so it is better to report the error on their first

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use fair_share::Permit;
 use futures::{StreamExt as _, stream};
 use registry::{
-    Deleted, Encoded, ListOptions, Listed, PatchBody, Registry, Resource, WatchOptions, WatchStream,
-    WriteOptions, Written, past::Unreadable,
+    Deleted, Encoded, ListOptions, Listed, PatchBody, Registry, Resource, ServedBy, WatchOptions,
+    WatchStream, WriteOptions, Written, past::Unreadable,
 };
 use serde_json::{Value, json};
 
@@ -82,23 +82,31 @@ impl Authorized<'_> {
         &self.row
     }
 
+    /// Returns what handles the authorized resource or subresource.
+    pub fn served_by(&self) -> ServedBy {
+        self.row.served_by(&self.request.what.subresource)
+    }
+
     /// Reads one object or subresource.
     pub async fn get(&self, resource_version: &str) -> Result<Bytes, Status> {
         let (Self { executor, request, registry, row, .. }, what) = (self, self.attributes("get"));
-        let json = match (&row.location, row.group.as_str()) {
-            (Some(_), _) => {
+        let json = match self.served_by() {
+            ServedBy::Registry => {
                 let target = what.target();
                 let json = executor.read(*request, || registry.get(&target, resource_version)).await?;
                 self.authorizer().confirm_get(request.requester, what).await?;
                 json
             }
-            (None, resource_metrics::GROUP) => {
+            ServedBy::Metrics => {
                 Box::pin(resource_metrics::get_metrics(&executor.resource_metrics, what)).await?.json.bytes()
             }
-            (None, _) => {
+            ServedBy::Components => {
                 let all = Box::pin(components::list(registry)).await;
                 let found = all.iter().find(|component| component.name == what.name);
                 found.ok_or_else(|| Status::not_found(&row.group_resource(), &what.name))?.json.bytes()
+            }
+            ServedBy::Review | ServedBy::TokenIssuer | ServedBy::Connection => {
+                return Err(Status::no_such_resource());
             }
         };
         self.audit.record_response(&json);
@@ -109,20 +117,25 @@ impl Authorized<'_> {
     pub async fn list(&self, options: &ListOptions) -> Result<List, Status> {
         let (Self { executor, request, registry, row, .. }, what) = (self, self.attributes("list"));
         let unstored = |items| Listed { revision: 0, continue_token: String::new(), remaining: None, items };
-        let (listed, left_out, _reading) = match (&row.location, row.group.as_str()) {
-            (Some(_), _) => {
+        let (listed, left_out, _reading) = match self.served_by() {
+            ServedBy::Registry => {
                 let scope = self.scope();
                 let reading = self.enter_list(&scope, options).await?;
                 let (listed, left_out) =
                     executor.read(*request, || registry.list_past(&scope, options)).await?;
                 (listed, left_out, reading)
             }
-            (None, resource_metrics::GROUP) => {
+            ServedBy::Metrics => {
                 let items =
                     Box::pin(resource_metrics::list_metrics(&executor.resource_metrics, what)).await?;
                 (unstored(items), Vec::new(), None)
             }
-            (None, _) => (unstored(Box::pin(components::select(registry, options)).await?), Vec::new(), None),
+            ServedBy::Components => {
+                (unstored(Box::pin(components::select(registry, options)).await?), Vec::new(), None)
+            }
+            ServedBy::Review | ServedBy::TokenIssuer | ServedBy::Connection => {
+                return Err(Status::no_such_resource());
+            }
         };
         let memory =
             executor.inflight.hold_list(request.requester, inflight::unshared_bytes(&listed.items))?;
@@ -196,12 +209,12 @@ impl Authorized<'_> {
         }
         let (caller, authenticator) = (&requester.caller, &self.executor.authenticator);
         let object: Object = match write {
-            Write::Create(mut body) if row.is_review() => {
+            Write::Create(mut body) if self.served_by() == ServedBy::Review => {
                 let warnings = row.check_body(&mut body, options.field_validation)?;
                 let review = review::evaluate(authenticator, authorizer, self.request, row, body);
                 Object::new(201, &Box::pin(review).await?, warnings)?
             }
-            Write::Create(body) if what.is_token_request() => {
+            Write::Create(body) if self.served_by() == ServedBy::TokenIssuer => {
                 let issuer = authenticator.issuer().ok_or_else(Status::no_such_resource)?;
                 let issuing =
                     token_request::issue(registry, authorizer, issuer, requester, &target, body, &options);

@@ -184,7 +184,7 @@ impl Call {
 /// Returns the verbs of a resource that this server serves over gRPC.
 fn resource<'a>(route: Route<'a>, what: &Attributes) -> Result<execute::Authorized<'a>, Status> {
     let Route::Resource(authorized) = route else { return Err(Status::no_such_resource()) };
-    if what.is_connect() {
+    if authorized.served_by() == registry::ServedBy::Connection {
         let mut status = Status::method_not_allowed(&authorized.row().group_resource(), &what.verb);
         status.message = format!("{} is only available over HTTP", what.qualified_resource());
         return Err(status);

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use api::Status;
 use http::{Method, Request};
+use registry::ServedBy;
 use tonic::body::Body as RequestBody;
 
 use self::frames::Frames;
@@ -47,7 +48,7 @@ pub async fn dispatch(
     request: Request<RequestBody>,
 ) -> Reply {
     let row = authorized.row();
-    if context.what.is_connect() {
+    if authorized.served_by() == ServedBy::Connection {
         if context.query.get("dryRun").is_some() && context.what.subresource != "log" {
             return Err(Status::bad_request("dryRun is not supported"));
         }

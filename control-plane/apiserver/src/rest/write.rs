@@ -2,7 +2,7 @@
 
 use api::{GroupVersionKind, Reason, Status, status::Cause};
 use bytes::Bytes;
-use registry::{FieldValidation, PatchBody, Resource, WriteOptions};
+use registry::{FieldValidation, PatchBody, Resource, ServedBy, WriteOptions};
 use serde_json::Value;
 use tonic::body::Body as RequestBody;
 
@@ -173,7 +173,9 @@ fn decode(
     bytes: Bytes,
     options: &mut WriteOptions,
 ) -> Result<body::Decoded, Status> {
-    if bytes.is_empty() && (row.is_review() || context.what.is_token_request()) {
+    if bytes.is_empty()
+        && matches!(row.served_by(&context.what.subresource), ServedBy::Review | ServedBy::TokenIssuer)
+    {
         return Ok(serde_json::json!({}).into());
     }
     let kind = row.subresource(&context.what.subresource).map_or_else(|| row.gvk(), |sub| sub.kind.clone());

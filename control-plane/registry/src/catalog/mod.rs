@@ -28,6 +28,24 @@ use crate::{
     strategy::{Selectable, StrategyRef},
 };
 
+/// The part of the API server that handles a resource or a subresource.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServedBy {
+    /// The generic verbs.
+    Registry,
+    /// The authenticator or the authorizer, which evaluates a review and stores nothing.
+    Review,
+    /// The service account token issuer.
+    TokenIssuer,
+    /// A connection to a node or a pod: logs, exec, attach, port forwarding and proxies.
+    Connection,
+    /// The resource metrics of the nodes.
+    Metrics,
+    /// The health checks of the control plane components.
+    Components,
+}
+
 /// A subresource of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subresource {
@@ -37,6 +55,7 @@ pub struct Subresource {
     pub kind: GroupVersionKind,
     /// The verbs listed in discovery.
     pub verbs: Vec<String>,
+    pub(crate) served_by: ServedBy,
 }
 
 /// Where a resource's objects are stored. Several versions, and even groups, may share a location.
@@ -155,6 +174,7 @@ pub struct Resource {
     pub schema: Option<Schema>,
     /// How the generic write verbs treat this resource.
     pub(crate) rules: &'static [WriteRule],
+    pub(crate) served_by: ServedBy,
     /// The versions of a custom resource that are not served. Admission rules can still match them.
     pub(crate) unserved: Vec<Arc<Resource>>,
 }
@@ -231,6 +251,12 @@ impl Resource {
     #[doc(hidden)]
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
         self.subresources.iter().find(|sub| sub.name == name)
+    }
+
+    /// Returns what handles a subresource, or the resource itself if the name is empty.
+    #[doc(hidden)]
+    pub fn served_by(&self, subresource: &str) -> ServedBy {
+        self.subresource(subresource).map_or(self.served_by, |sub| sub.served_by)
     }
 
     /// Whether the resource has a `status` subresource.
@@ -378,6 +404,7 @@ impl rows::Row {
                 other => GroupVersionKind::from_api_version(sub.api_version, other),
             },
             verbs: to_strings(sub.verbs),
+            served_by: sub.served_by,
         });
         let (stored_group, stored_version) = self.stored.unwrap_or((group, version));
         let selectable: Arc<[Selectable]> = self.strategy.selectable().into();
@@ -406,6 +433,7 @@ impl rows::Row {
             strategy: StrategyRef::Builtin(self.strategy),
             schema: Schema::builtin_at(&GroupVersionKind::new(group, version, self.kind), served),
             rules: self.rules,
+            served_by: self.served_by,
             unserved: Vec::new(),
         }
     }

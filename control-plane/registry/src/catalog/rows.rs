@@ -2,13 +2,13 @@
 
 use api::KubernetesVersion;
 
-use super::Action;
 use super::WriteRule::{
     self, AnnotationGeneration, AnyFinalizer, AnyLaterPrefix, ConditionalUpdate, CreateOnUpdate,
     DeletesEndpoints, FixedGeneration, Generation, Heartbeats, KeepsSystemObjects, LabelGeneration,
     LateGeneration, NoPropagation, ParsedWhole, Posts, RecordsAllocations, Registration, ReturnsDeleted,
     StatusKeepsLabels, StatusKeepsOwners, StatusOnly, UnownedSpec,
 };
+use super::{Action, ServedBy};
 use crate::strategy::{
     Immutable, SelectsNodes, Strategy, admission_policy, autoscaler, certificates, config, cronjob,
     definition, devices, endpoints, event, flow_control, limit_range, misc, namespace, networking, node, pod,
@@ -29,6 +29,7 @@ pub(super) struct Row {
     pub(super) subresources: &'static [Sub],
     pub(super) strategy: &'static dyn Strategy,
     pub(super) rules: &'static [WriteRule],
+    pub(super) served_by: ServedBy,
     /// The warning for every request, if the resource is deprecated.
     pub(super) deprecation: Option<&'static str>,
     /// The storage group and version, if different from the served ones.
@@ -44,6 +45,7 @@ pub(super) struct Sub {
     pub(super) api_version: &'static str,
     pub(super) kind: &'static str,
     pub(super) verbs: &'static [&'static str],
+    pub(super) served_by: ServedBy,
 }
 
 impl Row {
@@ -78,6 +80,14 @@ impl Row {
     }
     const fn verbs(mut self, verbs: &'static [&'static str]) -> Self {
         self.verbs = verbs;
+        self
+    }
+    const fn review(mut self) -> Self {
+        (self.served_by, self.verbs) = (ServedBy::Review, CREATE);
+        self
+    }
+    const fn computed(mut self, served_by: ServedBy) -> Self {
+        (self.served_by, self.verbs) = (served_by, READ);
         self
     }
     const fn deprecated(mut self, warning: &'static str) -> Self {
@@ -124,6 +134,7 @@ const fn row(
         subresources: &[],
         strategy: &Immutable(&[]),
         rules: &[],
+        served_by: ServedBy::Registry,
         deprecation: None,
         stored: None,
         since: KubernetesVersion::OLDEST,
@@ -146,7 +157,7 @@ const fn cluster(
     row(group, version, kind, plural, false)
 }
 const fn own(name: &'static str, verbs: &'static [&'static str]) -> Sub {
-    Sub { name, api_version: "", kind: "", verbs }
+    sub(name, "", "", verbs)
 }
 const fn sub(
     name: &'static str,
@@ -154,9 +165,16 @@ const fn sub(
     kind: &'static str,
     verbs: &'static [&'static str],
 ) -> Sub {
-    Sub { name, api_version, kind, verbs }
+    Sub { name, api_version, kind, verbs, served_by: ServedBy::Registry }
+}
+const fn connect(name: &'static str, options: &'static str, verbs: &'static [&'static str]) -> Sub {
+    Sub { served_by: ServedBy::Connection, ..sub(name, "v1", options, verbs) }
 }
 
+const TOKEN: Sub = Sub {
+    served_by: ServedBy::TokenIssuer,
+    ..sub("token", "authentication.k8s.io/v1", "TokenRequest", CREATE)
+};
 const STATUS: &[Sub] = &[own("status", WRITE)];
 const SCALED: &[Sub] = &[sub("scale", "autoscaling/v1", "Scale", WRITE), own("status", WRITE)];
 
@@ -174,7 +192,7 @@ pub(super) static ROWS: &[Row] = &[
     cluster("", "v1", "ComponentStatus", "componentstatuses")
         .short(&["cs"])
         .deprecated("v1 ComponentStatus is deprecated in v1.19+")
-        .verbs(READ),
+        .computed(ServedBy::Components),
     namespaced("", "v1", "ConfigMap", "configmaps").strategy(&config::ConfigMap).short(&["cm"]),
     namespaced("", "v1", "Endpoints", "endpoints")
         .strategy(&endpoints::Endpoints)
@@ -198,7 +216,7 @@ pub(super) static ROWS: &[Row] = &[
     cluster("", "v1", "Node", "nodes")
         .strategy(&node::Node)
         .short(&["no"])
-        .subs(&[sub("proxy", "v1", "NodeProxyOptions", PROXY), own("status", WRITE)])
+        .subs(&[connect("proxy", "NodeProxyOptions", PROXY), own("status", WRITE)])
         .rules(&[Registration, ParsedWhole]),
     namespaced("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims")
         .strategy(&storage::PersistentVolumeClaim)
@@ -215,14 +233,14 @@ pub(super) static ROWS: &[Row] = &[
         .short(&["po"])
         .all()
         .subs(&[
-            sub("attach", "v1", "PodAttachOptions", CONNECT),
+            connect("attach", "PodAttachOptions", CONNECT),
             sub("binding", "v1", "Binding", CREATE),
             own("ephemeralcontainers", WRITE),
             sub("eviction", "policy/v1", "Eviction", CREATE),
-            sub("exec", "v1", "PodExecOptions", CONNECT),
-            own("log", GET),
-            sub("portforward", "v1", "PodPortForwardOptions", CONNECT),
-            sub("proxy", "v1", "PodProxyOptions", PROXY),
+            connect("exec", "PodExecOptions", CONNECT),
+            connect("log", "Pod", GET),
+            connect("portforward", "PodPortForwardOptions", CONNECT),
+            connect("proxy", "PodProxyOptions", PROXY),
             own("resize", WRITE),
             own("status", WRITE),
         ])
@@ -253,13 +271,13 @@ pub(super) static ROWS: &[Row] = &[
     namespaced("", "v1", "ServiceAccount", "serviceaccounts")
         .strategy(&misc::ServiceAccount)
         .short(&["sa"])
-        .subs(&[sub("token", "authentication.k8s.io/v1", "TokenRequest", CREATE)])
+        .subs(&[TOKEN])
         .rules(&[ReturnsDeleted]),
     namespaced("", "v1", "Service", "services")
         .strategy(&service::Service)
         .short(&["svc"])
         .all()
-        .subs(&[sub("proxy", "v1", "ServiceProxyOptions", PROXY), own("status", WRITE)])
+        .subs(&[connect("proxy", "ServiceProxyOptions", PROXY), own("status", WRITE)])
         .rules(&[ReturnsDeleted, AnyLaterPrefix, CreateOnUpdate, DeletesEndpoints]),
     cluster("apiregistration.k8s.io", "v1", "APIService", "apiservices")
         .strategy(&misc::ApiService)
@@ -298,12 +316,12 @@ pub(super) static ROWS: &[Row] = &[
         .short(&["ev"])
         .stored_as("", "v1")
         .rules(&[CreateOnUpdate, NoPropagation, AnyLaterPrefix]),
-    cluster("authentication.k8s.io", "v1", "SelfSubjectReview", "selfsubjectreviews").verbs(CREATE),
-    cluster("authentication.k8s.io", "v1", "TokenReview", "tokenreviews").verbs(CREATE),
-    namespaced(AUTHZ, "v1", "LocalSubjectAccessReview", "localsubjectaccessreviews").verbs(CREATE),
-    cluster(AUTHZ, "v1", "SelfSubjectAccessReview", "selfsubjectaccessreviews").verbs(CREATE),
-    cluster(AUTHZ, "v1", "SelfSubjectRulesReview", "selfsubjectrulesreviews").verbs(CREATE),
-    cluster(AUTHZ, "v1", "SubjectAccessReview", "subjectaccessreviews").verbs(CREATE),
+    cluster("authentication.k8s.io", "v1", "SelfSubjectReview", "selfsubjectreviews").review(),
+    cluster("authentication.k8s.io", "v1", "TokenReview", "tokenreviews").review(),
+    namespaced(AUTHZ, "v1", "LocalSubjectAccessReview", "localsubjectaccessreviews").review(),
+    cluster(AUTHZ, "v1", "SelfSubjectAccessReview", "selfsubjectaccessreviews").review(),
+    cluster(AUTHZ, "v1", "SelfSubjectRulesReview", "selfsubjectrulesreviews").review(),
+    cluster(AUTHZ, "v1", "SubjectAccessReview", "subjectaccessreviews").review(),
     namespaced("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
         .strategy(&autoscaler::Autoscaler)
         .short(&["hpa"])
@@ -479,8 +497,8 @@ pub(super) static ROWS: &[Row] = &[
         .since(V1_37)
         .rules(&[StatusOnly, ConditionalUpdate]),
     // Metrics are collected on request. An extension API server may take over this group.
-    cluster("metrics.k8s.io", "v1", "NodeMetrics", "nodes").verbs(READ).since(V1_37),
-    namespaced("metrics.k8s.io", "v1", "PodMetrics", "pods").verbs(READ).since(V1_37),
-    cluster("metrics.k8s.io", "v1beta1", "NodeMetrics", "nodes").verbs(READ),
-    namespaced("metrics.k8s.io", "v1beta1", "PodMetrics", "pods").verbs(READ),
+    cluster("metrics.k8s.io", "v1", "NodeMetrics", "nodes").computed(ServedBy::Metrics).since(V1_37),
+    namespaced("metrics.k8s.io", "v1", "PodMetrics", "pods").computed(ServedBy::Metrics).since(V1_37),
+    cluster("metrics.k8s.io", "v1beta1", "NodeMetrics", "nodes").computed(ServedBy::Metrics),
+    namespaced("metrics.k8s.io", "v1beta1", "PodMetrics", "pods").computed(ServedBy::Metrics),
 ];

@@ -94,12 +94,6 @@ impl Resource {
         })
     }
 
-    /// Whether a create request evaluates a review, which changes nothing.
-    #[doc(hidden)]
-    pub fn is_review(&self) -> bool {
-        self.location.is_none() && self.action("").is_none()
-    }
-
     /// Returns the warning for deleting objects with these `DeleteOptions`.
     #[doc(hidden)]
     pub fn deletion_warning(&self, options: &Value) -> Option<String> {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::resource::CustomResource;
 use crate::{
     Converter, Resource, Subresource,
-    catalog::{Conversion, ScalePaths, Schema, StorageLocation, WriteRule, maturity, prefix},
+    catalog::{Conversion, ScalePaths, Schema, ServedBy, StorageLocation, WriteRule, maturity, prefix},
     limits::SCALE_DEPTH_MAX,
     strategy::{
         Selectable, StrategyRef,
@@ -113,6 +113,7 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
             })),
             schema: Some(schema),
             rules: WriteRule::CUSTOM,
+            served_by: ServedBy::Registry,
             unserved: unserved.to_vec(),
         }))
     };
@@ -182,6 +183,7 @@ fn subresources(own: &GroupVersionKind, version: &Value, can_scale: bool) -> Vec
             name: name.into(),
             kind,
             verbs: ["get", "patch", "update"].map(str::to_owned).into(),
+            served_by: ServedBy::Registry,
         })
         .collect()
 }
