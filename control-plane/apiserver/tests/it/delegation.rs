@@ -107,7 +107,8 @@ async fn only_a_proxy_with_the_right_certificate_names_users_in_headers() {
             Client::connect(&cluster, Some(&issued.unwrap())).await.with("x-remote-user", header);
         assert_eq!(whoami(&mut client).await, expected);
     }
-    assert_eq!(whoami(&mut cluster.without_certificate().await.with("x-remote-user", "kim")).await, "");
+    let mut stranger = cluster.without_certificate().await.with("x-remote-user", "kim");
+    assert_eq!(whoami(&mut stranger).await, "system:anonymous");
     let proxy = Client::connect(&cluster, Some(&proxies.issue_client("proxy", &[]).unwrap())).await;
     let mut root = proxy.with("x-remote-user", "kim").with("x-remote-group", masters[0]);
     assert_eq!(root.get("/api/v1/secrets").await.code, 200);
