@@ -95,6 +95,10 @@ pub(crate) const APPLY_COMMANDS_MAX: usize = 1024;
 /// one `apply` call.
 pub(crate) const APPLY_BYTES_MAX: usize = 4 << 20;
 
+/// Maximum bytes of committed commands that wait in memory to be applied. Several batches keep the state machine
+/// busy; further commands are read from the log when their turn comes.
+pub(crate) const READ_AHEAD_BYTES_MAX: usize = 8 * APPLY_BYTES_MAX;
+
 /// Maximum commands in a batch that is applied on the calling thread. For small batches, switching threads
 /// costs more than applying them.
 pub(crate) const APPLY_AT_ONCE_COMMANDS_MAX: usize = 8;

@@ -87,7 +87,7 @@ pub(super) fn position(meta: &SnapshotMetaOf<Types>) -> record::Position {
 pub(super) fn entry(entry: Entry) -> Result<EntryOf<Types>, String> {
     let payload = match entry.payload {
         Payload::Blank => EntryPayload::Blank,
-        Payload::Command(command) => EntryPayload::Normal(Command(command)),
+        Payload::Command(command) => EntryPayload::Normal(Command::Loaded(command)),
         Payload::Membership(record) => EntryPayload::Membership(membership(record)?),
     };
     Ok(EntryOf::<Types> { log_id: log_id(entry.id), payload })
@@ -97,7 +97,7 @@ pub(super) fn to_log_entry(entry: EntryOf<Types>) -> Entry {
     let id = log_id_record(&entry.log_id());
     let payload = match entry.payload {
         EntryPayload::Blank => Payload::Blank,
-        EntryPayload::Normal(Command(command)) => Payload::Command(command),
+        EntryPayload::Normal(command) => Payload::Command(command.loaded().clone()),
         EntryPayload::Membership(membership) => Payload::Membership(membership_record(&membership)),
     };
     Entry { id, payload }
@@ -106,7 +106,7 @@ pub(super) fn to_log_entry(entry: EntryOf<Types>) -> Entry {
 fn entry_record(entry: &EntryOf<Types>) -> record::Entry<'_> {
     let payload = match &entry.payload {
         EntryPayload::Blank => record::Payload::Blank,
-        EntryPayload::Normal(Command(command)) => record::Payload::Command(command),
+        EntryPayload::Normal(command) => record::Payload::Command(command.loaded()),
         EntryPayload::Membership(membership) => record::Payload::Membership(membership_record(membership)),
     };
     record::Entry { id: log_id_record(&entry.log_id), payload }

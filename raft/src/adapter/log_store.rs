@@ -4,12 +4,15 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 
+use futures::Stream;
 use openraft::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{OptionalSend, RaftTypeConfig};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::election_pause::ElectionPause;
+use super::read_ahead::Budget;
 use super::{Types, convert};
 use crate::error::Error;
 use crate::failure::StorageFailure;
@@ -21,12 +24,14 @@ use crate::log::Log;
 pub(crate) struct LogStore {
     log: Log,
     failure: StorageFailure,
+    read_ahead: Budget,
     pub(super) election_pause: ElectionPause,
 }
 
 impl LogStore {
-    pub(crate) fn new(log: Log, failure: StorageFailure) -> Self {
-        Self { log, failure, election_pause: ElectionPause::default() }
+    /// `applied` is the next log index that the state machine applies.
+    pub(crate) fn new(log: Log, failure: StorageFailure, applied: watch::Receiver<u64>) -> Self {
+        Self { log, failure, read_ahead: Budget::new(applied), election_pause: ElectionPause::default() }
     }
 
     fn damaged(&self, detail: String) -> io::Error {
@@ -39,6 +44,23 @@ impl LogStore {
         let entries = self.log.read(from, to, bytes_max).await.map_err(io::Error::other)?;
         let entries = entries.into_iter().map(convert::entry).collect::<Result<_, _>>();
         entries.map_err(|detail| self.damaged(detail))
+    }
+
+    /// Reads all available entries in `range`, and defers the commands that exceed `budget`.
+    async fn entries_within(
+        &self,
+        (mut from, to): (u64, u64),
+        budget: &mut Budget,
+    ) -> io::Result<Vec<EntryOf<Types>>> {
+        let mut all = Vec::new();
+        while from < to {
+            let mut entries = self.entries(from, to, limits::APPLY_BYTES_MAX).await?;
+            let Some(last) = entries.last() else { break };
+            from = last.log_id.index() + 1;
+            entries.iter_mut().for_each(|entry| budget.admit(entry));
+            all.append(&mut entries);
+        }
+        Ok(all)
     }
 }
 
@@ -61,8 +83,22 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<EntryOf<Types>>> {
-        let (from, to) = half_open(&range);
-        self.entries(from, to, limits::READ_UNBOUNDED).await
+        // openraft calls this only at startup, when the log does not change between the reads.
+        self.entries_within(half_open(&range), &mut self.read_ahead.separate()).await
+    }
+
+    /// openraft calls this for committed entries, always on the same reader.
+    async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = io::Result<EntryOf<Types>>> + OptionalSend {
+        let unused = self.read_ahead.separate();
+        let mut budget = std::mem::replace(&mut self.read_ahead, unused);
+        budget.release_applied();
+        let read = self.entries_within(half_open(&range), &mut budget).await;
+        self.read_ahead = budget;
+        let (entries, error) = read.map_or_else(|error| (Vec::new(), Some(error)), |entries| (entries, None));
+        futures::stream::iter(entries.into_iter().map(Ok).chain(error.map(Err)))
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {

@@ -6,6 +6,7 @@
 //! | [`group`] | openraft's API to the operations that a member needs |
 //! | [`config`] | our options to its configuration |
 //! | [`log_store`] | our log to its log storage |
+//! | [`read_ahead`] | its reads of whole log ranges to a memory limit |
 //! | [`machine`] | the caller's state machine to its state machine |
 //! | [`outbound`] | our connections to its network |
 //! | [`inbound`] | inbound peer messages to its API |
@@ -25,6 +26,7 @@ mod log_store;
 mod logging;
 pub(crate) mod machine;
 mod outbound;
+mod read_ahead;
 
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod storage_suite;
@@ -40,11 +42,28 @@ pub const LOG_FILTER: &str = "openraft=error,openraft::raft::api::management=off
 
 /// The command payload of an openraft entry. Clones share the same buffer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Command(pub(crate) Bytes);
+pub(crate) enum Command {
+    Loaded(Bytes),
+    /// The command is left in the log until it is applied; see [`read_ahead`].
+    Deferred,
+}
+
+impl Command {
+    /// Returns the command. Only entries on their way to the state machine are deferred, and it loads them.
+    fn loaded(&self) -> &Bytes {
+        match self {
+            Self::Loaded(command) => command,
+            Self::Deferred => unreachable!("a deferred command is loaded before it is used"),
+        }
+    }
+}
 
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
+        match self {
+            Self::Loaded(command) => write!(f, "{} bytes", command.len()),
+            Self::Deferred => f.write_str("deferred"),
+        }
     }
 }
 

@@ -47,27 +47,32 @@ impl StoreBuilder<Types, LogStore, Machine, TempDir> for Builder {
         let log = Log::open(&setup, failure.clone()).expect("an empty log opens");
         let images = Images::open(directory.path().join("images")).expect("a directory can be created");
         let state = (self.state)(&directory.path().join("state"));
-        let machine = Machine::open(state, images, failure.clone(), setup.environment.work, None, u64::MAX);
-        Ok((directory, LogStore::new(log, failure), machine.expect("an empty state opens")))
+        let Environment { work, observer, .. } = setup.environment;
+        let machine = Machine::open(state, &log, images, failure.clone(), work, observer, u64::MAX);
+        let machine = machine.expect("an empty state opens");
+        Ok((directory, LogStore::new(log, failure, machine.applied()), machine))
     }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
+    use futures::{StreamExt, TryStreamExt};
+    use openraft::EntryPayload;
     use openraft::alias::EntryOf;
     use openraft::entry::RaftEntry;
     use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::adapter::convert;
     use crate::adapter::machine::Image;
+    use crate::adapter::{Command, convert};
     use crate::codec;
     use crate::disk::SimDisk;
-    use crate::environment::Work;
+    use crate::environment::{ObservedEntry, ObservedVote, Observer, Work};
+    use crate::limits::READ_AHEAD_BYTES_MAX;
     use crate::record::{LogId, Position};
     use crate::snapshot::TemporaryImage;
-    use crate::state_machine::{Batch, StateMachineError};
+    use crate::state_machine::{Batch, LogIndex, StateMachineError};
     use bytes::Bytes;
 
     /// A state machine that stores only its position: the last applied log ID and the membership.
@@ -139,6 +144,59 @@ pub(super) mod tests {
         drop(received);
         machine.install_snapshot(&convert::snapshot_meta(&position).unwrap(), queued).await.unwrap();
         assert!(!path.exists(), "then nobody needs it");
+    }
+
+    /// Records the checksums of the applied commands.
+    #[derive(Default)]
+    struct Digests(Mutex<Vec<u32>>);
+
+    impl Observer for Digests {
+        fn voted(&self, _vote: ObservedVote) {}
+
+        fn appended(&self, _entry: ObservedEntry) {}
+
+        fn truncated(&self, _from: LogIndex) {}
+
+        fn applied(&self, command: ObservedEntry) {
+            self.0.lock().push(command.digest);
+        }
+    }
+
+    #[tokio::test]
+    async fn commands_beyond_the_read_ahead_limit_stay_in_the_log_until_they_are_applied() {
+        const COMMAND_BYTES: usize = READ_AHEAD_BYTES_MAX / 16;
+        let digests = Arc::new(Digests::default());
+        let environment = Environment { observer: Some(digests.clone()), ..Environment::default() };
+        let (_directory, mut log, mut machine) =
+            Builder { environment, state: positioned }.build().await.unwrap();
+        let command = |index: u64| Bytes::from(vec![index as u8; COMMAND_BYTES]);
+        let entry = |index| EntryOf::<Types> {
+            log_id: convert::log_id(LogId { term: 1, index }),
+            payload: EntryPayload::Normal(Command::Loaded(command(index))),
+        };
+        log.blocking_append((0..22).map(entry)).await.unwrap();
+        let loaded = |entries: &[EntryOf<Types>]| {
+            entries
+                .iter()
+                .filter(|entry| matches!(entry.payload, EntryPayload::Normal(Command::Loaded(_))))
+                .count()
+        };
+        let at_startup = log.try_get_log_entries(..).await.unwrap();
+        assert_eq!((at_startup.len(), loaded(&at_startup)), (22, 16));
+        assert_eq!(loaded(&log.limited_get_log_entries(21, 22).await.unwrap()), 1);
+
+        // The limit covers all reads that have not been applied.
+        let mut waiting = Vec::new();
+        for (range, expected) in [(0..10, 10), (10..20, 6), (20..21, 0)] {
+            let entries: Vec<_> = log.entries_stream(range).await.try_collect().await.unwrap();
+            assert_eq!(loaded(&entries), expected);
+            waiting.extend(entries);
+        }
+        machine.apply(futures::stream::iter(waiting).map(|entry| Ok((entry, None)))).await.unwrap();
+        let expected: Vec<_> = (0..21).map(|index| crc32c::crc32c(&command(index))).collect();
+        assert_eq!(*digests.0.lock(), expected);
+        let entries: Vec<_> = log.entries_stream(21..22).await.try_collect().await.unwrap();
+        assert_eq!(loaded(&entries), 1);
     }
 
     #[tokio::test]

@@ -52,7 +52,7 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::thread;
 
 use parking_lot::Mutex;
@@ -80,6 +80,16 @@ pub(crate) type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
 #[derive(Clone)]
 pub(crate) struct Log {
     shared: Arc<Shared>,
+}
+
+/// A handle that does not keep the log open.
+#[derive(Clone)]
+pub(crate) struct WeakLog(Weak<Shared>);
+
+impl WeakLog {
+    pub(crate) fn upgrade(&self) -> Option<Log> {
+        self.0.upgrade().map(|shared| Log { shared })
+    }
 }
 
 /// Parameters for opening a log: its owner, location and size limits.
@@ -177,6 +187,10 @@ impl Log {
             writer,
         };
         Ok(Self { shared: Arc::new(shared) })
+    }
+
+    pub(crate) fn downgrade(&self) -> WeakLog {
+        WeakLog(Arc::downgrade(&self.shared))
     }
 
     /// Subscribes to the disk-full flag. While it is set, write jobs wait for space.

@@ -93,7 +93,8 @@ fn open(
     let images_dir = options.data_dir.join("images");
     let images = Images::open(images_dir.clone())
         .map_err(|error| Error::Directory { path: images_dir, detail: error.to_string() })?;
-    let machine = Machine::open(machine, images, failure.clone(), work, observer, options.snapshot_bytes)?;
+    let machine =
+        Machine::open(machine, &log, images, failure.clone(), work, observer, options.snapshot_bytes)?;
     let (purged, applied) = (log.ends().purged, machine.position().applied);
     if purged > applied {
         let detail = format!(

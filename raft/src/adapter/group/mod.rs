@@ -75,7 +75,7 @@ impl Group {
     ) -> Result<Self, Error> {
         let configuration = Arc::new(config::configuration(options)?);
         let log_full = log.full();
-        let store = LogStore::new(log, failure.clone());
+        let store = LogStore::new(log, failure.clone(), machine.applied());
         let lagging = LaggingPeers::default();
         let network = NetworkFactory::new(peers.clone(), lagging.clone(), store.election_pause.clone());
         let log_filter = LogFilter::for_current_subscriber();

@@ -68,7 +68,7 @@ impl Proposals {
         if *self.log_full.borrow() {
             return Err(Error::NoSpace.into());
         }
-        let written = self.write(Command(command)).await;
+        let written = self.write(Command::Loaded(command)).await;
         let written = written.map_err(|error| self.consensus.write_refusal("proposing a command", error))?;
         Ok(Outcome::Applied { id: convert::log_id_record(&written.log_id), response: written.data })
     }

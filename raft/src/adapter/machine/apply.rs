@@ -8,7 +8,7 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{ApplyResponder, EntryResponder};
 
 use super::{Machine, Shared, failed, next_index};
-use crate::adapter::{Command, Types, convert};
+use crate::adapter::{Types, convert};
 use crate::codec;
 use crate::environment::ObservedEntry;
 use crate::error::Error;
@@ -59,8 +59,8 @@ impl EntryBatch {
         self.position.applied = Some(id);
         let is_command = match entry.payload {
             EntryPayload::Blank => false,
-            EntryPayload::Normal(Command(command)) => {
-                let command = CommandBytes::from(command);
+            EntryPayload::Normal(command) => {
+                let command = CommandBytes::from(command.loaded().clone());
                 self.bytes += command.len();
                 self.is_closed = machine.is_wide(&command);
                 self.commands.push(Committed { index: LogIndex(id.index), term: Term(id.term), command });

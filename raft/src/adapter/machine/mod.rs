@@ -20,12 +20,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use self::apply::EntryBatch;
+use super::read_ahead::Loader;
 use super::{Types, convert};
 use crate::codec;
 use crate::environment::{Observer, Work};
 use crate::error::Error;
 use crate::failure::StorageFailure;
 use crate::log::entry::Entry;
+use crate::log::{Log, WeakLog};
 use crate::record::{LogId, Membership, Position};
 use crate::snapshot::{Images, TemporaryImage};
 use crate::state_machine::{StateMachine, StateMachineError};
@@ -48,6 +50,8 @@ pub(crate) struct Machine {
 
 struct Shared {
     machine: Arc<dyn StateMachine>,
+    /// Weak, because handles keep the state machine alive after the log must have released its directory.
+    log: WeakLog,
     images: Images,
     failure: StorageFailure,
     state: Mutex<State>,
@@ -110,6 +114,7 @@ impl Machine {
     /// Wraps a state machine and reads its stored position. Blocking.
     pub(crate) fn open(
         machine: Arc<dyn StateMachine>,
+        log: &Log,
         images: Images,
         failure: StorageFailure,
         work: Work,
@@ -124,7 +129,9 @@ impl Machine {
         let state = Mutex::new(State { position, snapshot });
         let unflushed = Unflushed::new(unflushed_bytes_max);
         let flushed = Notify::new();
-        let shared = Shared { machine, images, failure, state, applied, unflushed, flushed, work, observer };
+        let log = log.downgrade();
+        let shared =
+            Shared { machine, log, images, failure, state, applied, unflushed, flushed, work, observer };
         Ok(Self { shared: Arc::new(shared) })
     }
 
@@ -292,8 +299,11 @@ impl RaftStateMachine<Types> for Machine {
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
         let mut batch = EntryBatch::after(self.position());
+        let mut loader = Loader::new(self.shared.log.clone());
         while let Some(item) = entries.next().await {
-            batch.push(item?, self.shared.machine.as_ref());
+            let (mut entry, responder) = item?;
+            loader.load(&mut entry).await.map_err(io::Error::other)?;
+            batch.push((entry, responder), self.shared.machine.as_ref());
             if batch.is_full() {
                 let next = EntryBatch::after(batch.position.clone());
                 self.apply_batch(std::mem::replace(&mut batch, next)).await.map_err(io::Error::other)?;
