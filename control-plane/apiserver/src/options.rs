@@ -118,10 +118,9 @@ pub struct Options {
     pub service_account_keys: Vec<Pem>,
     /// The issuer of service account tokens. Defaults to `https://kubernetes.default.svc.cluster.local`.
     pub service_account_issuer: String,
-    /// Additional issuer names accepted in service account tokens, as both issuer and audience. Empty by
-    /// default.
+    /// Additional issuer names accepted in service account tokens. Empty by default.
     pub accepted_service_account_issuers: Vec<String>,
-    /// The API server's token audiences. Defaults to the issuer.
+    /// The API server's token audiences. Defaults to all issuers.
     pub api_audiences: Vec<String>,
     /// The client certificate for connecting to node agents. Required for logs, exec, attach and
     /// port-forward.
@@ -178,6 +177,16 @@ impl Options {
     /// Validates the options without reading any files.
     pub fn validate(&self) -> Result<(), Error> {
         self.check().map_err(Error::Options)
+    }
+
+    /// Returns the API server's token audiences.
+    pub(crate) fn audiences(&self) -> Vec<String> {
+        if !self.api_audiences.is_empty() {
+            return self.api_audiences.clone();
+        }
+        let (mut issuers, mut seen) = (self.service_account_issuers(), std::collections::BTreeSet::new());
+        issuers.retain(|issuer| seen.insert(issuer.clone()));
+        issuers
     }
 
     /// Returns every issuer that is accepted in service account tokens.

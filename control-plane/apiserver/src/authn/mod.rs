@@ -119,7 +119,7 @@ pub enum Peer {
     FrontProxy(Option<Identity>),
     /// A verified certificate with an ambiguous subject, such as two common names. Its requests are rejected.
     Ambiguous,
-    /// A certificate that failed verification. Its requests need a bearer token.
+    /// A certificate that failed verification, or names no user or allowed proxy. Its requests need a bearer token.
     Untrusted,
     /// No connection-level credentials.
     Unknown,
@@ -246,7 +246,7 @@ impl Authenticator {
             Peer::Unknown | Peer::Untrusted => {}
         }
         match bearer(headers)? {
-            None if matches!(peer, Peer::Untrusted) => Err(unauthorized()),
+            None if matches!(peer, Peer::Untrusted | Peer::FrontProxy(_)) => Err(unauthorized()),
             None => Ok(Identity::anonymous()),
             Some(token) => {
                 self.token(&token, &[], annotations).await.map(|(requester, _)| requester).map_err(|why| {
@@ -408,6 +408,14 @@ pub fn bearer(headers: &HeaderMap) -> Result<Option<String>, Status> {
         }
         _ => websocket_bearer(headers),
     }
+}
+
+/// Returns upstream's warning for an `Authorization` header that [`bearer`] ignores because of a second space.
+pub(crate) fn bearer_warning(headers: &HeaderMap) -> Option<String> {
+    let start = headers.get(header::AUTHORIZATION)?.as_bytes().trim_ascii().get(..8)?;
+    let warning =
+        "the provided Authorization header contains extra space before the bearer token, and is ignored";
+    start.eq_ignore_ascii_case(b"bearer  ").then(|| warning.to_owned())
 }
 
 /// Extracts the bearer token from the `Sec-WebSocket-Protocol` header. Kubernetes defines this mechanism for

@@ -1,7 +1,7 @@
 //! Static bearer tokens in the format of kube-apiserver's `--token-auth-file`.
 //!
 //! Each CSV line is `token,user,uid`, optionally followed by `"group1,group2"`. Fields that contain commas
-//! are quoted, and quotes inside them are doubled. The file is read once, at startup.
+//! or line breaks are quoted, and quotes inside them are doubled. The file is read once, at startup.
 
 use std::path::{Path, PathBuf};
 
@@ -36,8 +36,8 @@ pub enum Error {
         /// The number of columns found.
         found: usize,
     },
-    /// A quoted field is not terminated.
-    #[error("{path}, line {line}: a quotation mark is not closed")]
+    /// A quoted field is not terminated, or a quote does not enclose a whole field.
+    #[error("{path}, line {line}: a quotation mark is misplaced or not closed")]
     Quotes {
         /// The file.
         path: PathBuf,
@@ -55,8 +55,15 @@ pub fn read(path: &Path) -> Result<Vec<(String, Identity)>, Error> {
 
 fn parse(text: &str, path: &Path) -> Result<Vec<(String, Identity)>, Error> {
     let mut tokens = Vec::new();
-    for (line, record) in (1..).zip(text.lines()).filter(|(_, record)| !record.is_empty()) {
-        let fields = fields(record).ok_or_else(|| Error::Quotes { path: path.to_owned(), line })?;
+    let text = text.replace("\r\n", "\n");
+    let (mut rest, mut next_line) = (text.strip_suffix('\r').unwrap_or(&text), 1);
+    while !rest.is_empty() {
+        let line = next_line;
+        let (fields, after) = record(rest).ok_or_else(|| Error::Quotes { path: path.to_owned(), line })?;
+        next_line += rest[..rest.len() - after.len()].matches('\n').count();
+        if std::mem::replace(&mut rest, after).starts_with('\n') {
+            continue;
+        }
         let [token, user, uid, more @ ..] = fields.as_slice() else {
             debug_assert!(fields.len() < COLUMNS_MIN);
             return Err(Error::Columns { path: path.to_owned(), line, found: fields.len() });
@@ -65,7 +72,7 @@ fn parse(text: &str, path: &Path) -> Result<Vec<(String, Identity)>, Error> {
             tracing::warn!(path = %path.display(), line, "ignoring a line with an empty token");
             continue;
         }
-        let groups = more.first().map_or("", String::as_str).split(',').filter(|group| !group.is_empty());
+        let groups = more.first().into_iter().flat_map(|groups| groups.split(','));
         let caller = Caller {
             user: user.clone(),
             uid: uid.clone(),
@@ -77,20 +84,29 @@ fn parse(text: &str, path: &Path) -> Result<Vec<(String, Identity)>, Error> {
     Ok(tokens)
 }
 
-/// Splits a CSV line into fields. Returns `None` for an unterminated quote.
-fn fields(record: &str) -> Option<Vec<String>> {
-    let (mut fields, mut field, mut quoted) = (Vec::new(), String::new(), false);
-    let mut letters = record.chars().peekable();
-    while let Some(letter) = letters.next() {
-        match letter {
-            '"' if quoted && letters.next_if_eq(&'"').is_some() => field.push('"'),
-            '"' => quoted = !quoted,
-            ',' if !quoted => fields.push(std::mem::take(&mut field)),
-            other => field.push(other),
+/// Returns the fields of the first CSV record and the text after it, or `None` if a quote is misplaced.
+fn record(mut text: &str) -> Option<(Vec<String>, &str)> {
+    let mut fields = Vec::new();
+    loop {
+        let mut field = String::new();
+        if text.starts_with('"') {
+            while let Some(quoted) = text.strip_prefix('"') {
+                let (part, after) = quoted.split_once('"')?;
+                field.push_str(part);
+                field.extend(after.starts_with('"').then_some('"'));
+                text = after;
+            }
+        } else {
+            let (plain, after) = text.split_at(text.find([',', '\n', '"']).unwrap_or(text.len()));
+            (field, text) = (plain.to_owned(), after);
+        }
+        fields.push(field);
+        match text.strip_prefix(',') {
+            Some(after) => text = after,
+            None if text.is_empty() => return Some((fields, text)),
+            None => return Some((fields, text.strip_prefix('\n')?)),
         }
     }
-    fields.push(field);
-    (!quoted).then_some(fields)
 }
 
 #[cfg(test)]
@@ -112,12 +128,20 @@ mod tests {
     }
 
     #[test]
+    fn line_breaks_in_quotes_and_empty_groups_are_kept() {
+        let tokens = parsed("a,b,c,\"d\r\ne,\"\r\n").unwrap();
+        assert_eq!(tokens[0].1.caller.groups, ["d\ne", "", "system:authenticated"]);
+    }
+
+    #[test]
     fn parse_errors_do_not_leak_the_token() {
         let error = parsed("a,b,c\ns3cret,ann").unwrap_err();
         assert!(
             error.contains("line 2") && error.contains("found 2") && !error.contains("s3cret"),
             "{error}"
         );
-        assert!(parsed("s3cret,\"ann,1").unwrap_err().contains("not closed"));
+        for text in ["s3cret,\"ann,1", "s\"3\"cret,ann,1", "\"s3\"cret,ann,1"] {
+            assert!(parsed(text).unwrap_err().contains("quotation mark"), "{text}");
+        }
     }
 }

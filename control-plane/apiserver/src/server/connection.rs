@@ -35,7 +35,7 @@ pub struct Connection {
     pub peer: Peer,
     /// The client certificate, if one was presented.
     pub certificate: Option<Certificate>,
-    /// When the client certificate expires.
+    /// When the client certificate or one of its CAs expires.
     pub not_after: Option<jiff::Timestamp>,
     /// Set if the client presented a node certificate and the connection can be upgraded.
     pub node: Option<NodeCertificate>,
@@ -123,7 +123,9 @@ pub async fn serve_tls(
         Some(certificate) => {
             let withdrawn = chain.authenticator.revocations.until_revoked(certificate.clone()).boxed();
             let presented = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-            futures::future::select(withdrawn, tls.until_distrusted(presented).boxed()).map(drop).boxed()
+            futures::future::select(withdrawn, tls.clone().until_distrusted(presented).boxed())
+                .map(drop)
+                .boxed()
         }
         None => std::future::pending().boxed(),
     };
@@ -132,7 +134,7 @@ pub async fn serve_tls(
         stream.get_mut().1.set_buffer_limit(Some(limits::HTTP1_TLS_BUFFER_BYTES_MAX));
     }
     let trusted = stream.get_ref().1.peer_certificates().filter(|_| certificate.is_some());
-    let not_after = expiry(trusted);
+    let not_after = trusted.and_then(|chain| tls.expiry(chain));
     let node = if is_http2 { None } else { node_certificate(&peer, not_after) };
     let connection = Connection {
         peer,
@@ -164,12 +166,6 @@ pub async fn serve_tls(
 fn node_certificate(peer: &Peer, not_after: Option<jiff::Timestamp>) -> Option<NodeCertificate> {
     let Peer::Certificate(requester) = peer else { return None };
     Some(NodeCertificate { node: requester.node()?.to_owned(), not_after: not_after? })
-}
-
-fn expiry(chain: Option<&[CertificateDer<'_>]>) -> Option<jiff::Timestamp> {
-    let (_, leaf) = x509_parser::parse_x509_certificate(chain?.first()?).ok()?;
-    let not_after = jiff::Timestamp::from_second(leaf.validity().not_after.timestamp());
-    Some(not_after.unwrap_or(jiff::Timestamp::MAX))
 }
 
 /// Waits for the client's first bytes and returns whether the client has already disconnected. If an

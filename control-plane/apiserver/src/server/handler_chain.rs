@@ -26,8 +26,8 @@ use crate::{
     aggregation::{self, Aggregator},
     audit::{self, Auditor, Origin},
     authn::{
-        Authenticator, Identity, Peer, StaticTokens, bearer, jwt, revocation::Revocations, token, token_file,
-        unauthorized,
+        Authenticator, Identity, Peer, StaticTokens, bearer, bearer_warning, jwt, revocation::Revocations,
+        token, token_file, unauthorized,
     },
     authz::{
         Authorizer, chain,
@@ -265,7 +265,9 @@ impl HandlerChain {
         }
         let remote = from.remote.map(|remote| remote.ip().to_canonical());
         let (registry, lifecycle) = (self.registry.clone(), self.lifecycle.clone());
-        let warnings = Arc::new(origin.annotations.warnings().into());
+        let mut warnings = origin.annotations.warnings();
+        warnings.extend(sender.is_anonymous().then(|| bearer_warning(&headers)).flatten());
+        let warnings = Arc::new(warnings.into());
         let context = &Context { registry, lifecycle, requester, what, query, headers, remote, warnings };
         let parsed = execute::Request {
             requester: &context.requester,
@@ -424,6 +426,6 @@ fn issuer(options: &Options) -> Result<Option<token::Issuer>, Error> {
     }
     let keys: Result<Vec<String>, PemError> =
         options.service_account_keys.iter().map(|pem| pem.read()).collect();
-    let issuer = token::Issuer::new(&options.service_account_issuer, &options.api_audiences, &keys?)?;
+    let issuer = token::Issuer::new(&options.service_account_issuer, &options.audiences(), &keys?)?;
     Ok(Some(issuer.accepting(&options.accepted_service_account_issuers)))
 }

@@ -242,3 +242,12 @@ async fn a_server_is_alive_but_not_ready_until_the_default_objects_exist() {
         assert_eq!(get(&server, "/livez/poststarthook/priority-and-fairness-filter").await.0, 200);
     }
 }
+
+#[test]
+fn issuers_are_audiences_only_by_default() {
+    let mut options = Options { service_account_issuer: "a".into(), ..Options::default() };
+    options.accepted_service_account_issuers = vec!["b".into(), "a".into()];
+    assert_eq!(options.audiences(), ["a", "b"]);
+    options.api_audiences = vec!["c".into()];
+    assert_eq!(options.audiences(), ["c"]);
+}

@@ -1,6 +1,9 @@
 //! TLS configuration for serving, with optional client certificates, and for connecting to node agents.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use api::certificates::Certificate;
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -100,6 +103,8 @@ pub struct Settings {
     serving: Arc<Certificates>,
     front_proxy: Option<FrontProxy>,
     verifier: Arc<dyn ClientCertVerifier>,
+    /// When each trusted CA expires, in seconds since the Unix epoch.
+    ca_expiries_s: Vec<i64>,
     /// The newer settings, set when a reload replaces this instance.
     next: OnceLock<Arc<Settings>>,
     is_replaced: CancellationToken,
@@ -183,6 +188,22 @@ impl Settings {
         }
     }
 
+    /// Returns when a trusted chain stops being valid, which is before its leaf expires if a CA expires first.
+    pub fn expiry(&self, chain: &[CertificateDer<'_>]) -> Option<jiff::Timestamp> {
+        let (leaf, intermediates) = chain.split_first()?;
+        let (leaf_s, now_s) = (expiry_s(leaf)?, jiff::Timestamp::now().as_second());
+        // The verifier does not report which CAs it used, and there may be several paths.
+        let others_s = intermediates.iter().filter_map(expiry_s).chain(self.ca_expiries_s.iter().copied());
+        let mut earlier_s: Vec<i64> = others_s.filter(|end_s| (now_s..leaf_s).contains(end_s)).collect();
+        earlier_s.sort_unstable();
+        let outlived = earlier_s.partition_point(|end_s| {
+            let after = UnixTime::since_unix_epoch(Duration::from_secs(end_s.unsigned_abs() + 1));
+            self.verifier.verify_client_cert(leaf, intermediates, after).is_ok()
+        });
+        let end_s = earlier_s.get(outlived).copied().unwrap_or(leaf_s);
+        Some(jiff::Timestamp::from_second(end_s).unwrap_or(jiff::Timestamp::MAX))
+    }
+
     /// Whether a serving certificate is valid for a DNS name or an IP address.
     pub fn has_name(&self, host: &str) -> bool {
         self.serving.find(host).is_some()
@@ -217,9 +238,14 @@ impl Settings {
         let user = named.filter(|_| is_of(&*proxy.of_users));
         match is_allowed && is_of(&*proxy.of_proxies) {
             true => Peer::FrontProxy(user),
-            false => user.map_or(Peer::Unknown, Peer::Certificate),
+            false => user.map_or(Peer::Untrusted, Peer::Certificate),
         }
     }
+}
+
+fn expiry_s(certificate: &CertificateDer<'_>) -> Option<i64> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    Some(parsed.validity().not_after.timestamp())
 }
 
 fn provider() -> Arc<CryptoProvider> {
@@ -254,7 +280,9 @@ fn settings(
             Some(FrontProxy { of_users: verifier(&users)?, of_proxies: verifier(proxies)?, allowed_names })
         }
     };
-    let verifier = verifier(&format!("{users}\n{}", proxies.unwrap_or_default()))?;
+    let authorities = format!("{users}\n{}", proxies.unwrap_or_default());
+    let ca_expiries_s = certificates("client CA", &authorities)?.iter().filter_map(expiry_s).collect();
+    let verifier = verifier(&authorities)?;
     let accepting = |verifier: Arc<dyn ClientCertVerifier>| -> Result<TlsAcceptor, Error> {
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
@@ -272,6 +300,7 @@ fn settings(
         serving,
         front_proxy,
         verifier,
+        ca_expiries_s,
         next: OnceLock::new(),
         is_replaced: CancellationToken::new(),
     }))
@@ -310,4 +339,40 @@ fn roots(pem: &str) -> Result<Arc<Roots>, Error> {
         roots.add(certificate)?;
     }
     Ok(Arc::new(roots))
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, date_time_ymd};
+
+    use super::*;
+
+    fn params(name: &str, year: i32, is_ca: IsCa) -> CertificateParams {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        (params.not_after, params.is_ca) = (date_time_ymd(year, 1, 1), is_ca);
+        params
+    }
+
+    #[test]
+    fn a_chain_expires_with_its_first_certificate() {
+        let ca = |name, year| params(name, year, IsCa::Ca(BasicConstraints::Unconstrained));
+        let key = || key_pair::from_pem(&crate::pki::signing_key().unwrap()).unwrap();
+        let unrelated = CertifiedIssuer::self_signed(ca("unrelated", 2100), key()).unwrap();
+        for (root, middle, leaf) in [(2200, 2300, 2400), (2300, 2200, 2400), (2400, 2300, 2200)] {
+            let root = CertifiedIssuer::self_signed(ca("root", root), key()).unwrap();
+            let middle = CertifiedIssuer::signed_by(ca("middle", middle), key(), &root).unwrap();
+            let leaf_key = key();
+            let leaf = params("ann", leaf, IsCa::NoCa).signed_by(&leaf_key, &middle).unwrap();
+            let options = Options {
+                certificate: Pem::Inline(leaf.pem()),
+                key: Pem::Inline(leaf_key.serialize_pem()),
+                client_ca: Pem::Inline(root.pem() + &unrelated.pem()),
+                ..Options::default()
+            };
+            let chain = [leaf.der().clone(), middle.der().clone()];
+            let expiry = settings(&options, Arc::default()).unwrap().expiry(&chain).unwrap();
+            assert_eq!(expiry.to_string(), "2200-01-01T00:00:00Z");
+        }
+    }
 }

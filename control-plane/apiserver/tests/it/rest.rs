@@ -168,6 +168,8 @@ async fn anonymous_requests_reach_only_health_endpoints() {
     }
     let mut wrong = cluster.without_certificate().await.with("authorization", "Bearer nonsense");
     assert_eq!(wrong.get("/version").await.code, 401);
+    let response = cluster.with_token(&format!(" {ANN}")).await.open(Method::GET, "/api", "", "").await;
+    assert!(response.headers()["warning"].to_str().unwrap().contains("extra space"));
 }
 
 #[tokio::test]

@@ -156,14 +156,9 @@ impl Issuer {
         })
     }
 
-    /// Accepts tokens from these additional issuer names, and adds the names to the API audiences.
+    /// Accepts tokens from these additional issuer names.
     #[must_use]
     pub fn accepting(mut self, names: &[String]) -> Self {
-        for name in names {
-            if !self.audiences.contains(name) {
-                self.audiences.push(name.clone());
-            }
-        }
         self.accepted_names.extend_from_slice(names);
         self
     }
@@ -395,7 +390,7 @@ mod tests {
     fn tokens_stay_valid_when_the_issuer_is_renamed() {
         let key = key();
         let token = issuer(&key).sign(&claims(1000, 2000)).unwrap();
-        let renamed = Issuer::new("https://new.test", &[], &[key]).unwrap();
+        let renamed = Issuer::new("https://new.test", &["https://kontiki.test".into()], &[key]).unwrap();
         assert!(renamed.verify(&token, &[], at(1500)).is_err());
         let renamed = renamed.accepting(&["https://kontiki.test".into()]);
         assert_eq!(renamed.verify(&token, &[], at(1500)), Ok(claims(1000, 2000)));
