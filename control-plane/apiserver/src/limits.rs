@@ -429,8 +429,11 @@ pub const IMPERSONATION_SENDERS_MAX: usize = 10_000;
 /// upstream.
 pub const IMPERSONATION_WILDCARD_VALUES_MIN: usize = 4;
 
-/// Timeout for one token webhook review, including retries.
-pub const TOKEN_WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
+/// Default timeout of a webhook that a kubeconfig describes, as upstream. For a review, it includes retries.
+pub const KUBECONFIG_WEBHOOK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Timeout of the embedding application's authenticator, which is that of a token webhook.
+pub const CUSTOM_AUTHENTICATOR_TIMEOUT: Duration = KUBECONFIG_WEBHOOK_TIMEOUT;
 
 /// Default cache TTL of token webhook responses in seconds, as upstream.
 pub const TOKEN_WEBHOOK_TTL_S: u64 = 120;

@@ -25,12 +25,13 @@ pub trait Authenticator: Send + Sync + 'static {
 }
 
 pub(super) async fn review(custom: &dyn Authenticator, token: &str) -> Result<Option<Identity>, TokenError> {
-    let error = match tokio::time::timeout(limits::TOKEN_WEBHOOK_TIMEOUT, custom.authenticate(token)).await {
-        Ok(Ok(Some(caller))) if caller.user.is_empty() => "the user name is empty".to_owned(),
-        Ok(Ok(caller)) => return Ok(caller.map(|caller| Identity { caller }.authenticated())),
-        Ok(Err(error)) => error.to_string(),
-        Err(elapsed) => elapsed.to_string(),
-    };
+    let error =
+        match tokio::time::timeout(limits::CUSTOM_AUTHENTICATOR_TIMEOUT, custom.authenticate(token)).await {
+            Ok(Ok(Some(caller))) if caller.user.is_empty() => "the user name is empty".to_owned(),
+            Ok(Ok(caller)) => return Ok(caller.map(|caller| Identity { caller }.authenticated())),
+            Ok(Err(error)) => error.to_string(),
+            Err(elapsed) => elapsed.to_string(),
+        };
     tracing::warn!(%error, "the custom authenticator failed");
     Err(TokenError::Invalid("the authenticator failed".to_owned()))
 }

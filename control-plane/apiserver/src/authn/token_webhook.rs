@@ -3,6 +3,7 @@
 
 use std::{
     collections::BTreeMap,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -19,10 +20,10 @@ use crate::{
 
 /// A token webhook client with a result cache.
 pub(super) struct TokenWebhook {
-    endpoint: Endpoint,
+    endpoint: Arc<Endpoint>,
     api_version: String,
     ttl: Duration,
-    responses: Cache<ReviewStatus>,
+    responses: Cache<ReviewStatus, String>,
 }
 
 /// The `status` of a TokenReview. Go may encode empty lists as `null`.
@@ -54,6 +55,7 @@ impl TokenWebhook {
         }
         Ok(Some(Self {
             endpoint: Endpoint::read(path)
+                .map(Arc::new)
                 .map_err(|why| format!("token webhook {}: {why}", path.display()))?,
             api_version: format!("authentication.k8s.io/{version}"),
             ttl: Duration::from_secs(options.token_webhook_cache_ttl_s).min(limits::REVIEW_TTL_MAX),
@@ -72,22 +74,20 @@ impl TokenWebhook {
         let wanted = if requested.is_empty() { own } else { requested };
         let review = json!({"apiVersion": self.api_version, "kind": "TokenReview", "spec": {"token": token, "audiences": wanted}});
         let review = Bytes::from(review.to_string());
-        let fetch = async {
-            let response = self.endpoint.review(review.clone()).await;
+        let (endpoint, body, ttl) = (Arc::clone(&self.endpoint), review.clone(), self.ttl);
+        let fetch = async move {
+            let response = endpoint.review(body).await;
             response.map(|response: ReviewStatus| {
                 // An error may be temporary, such as an outage of the webhook's directory.
                 let has_failed =
                     !response.authenticated && response.error.as_ref().is_some_and(|why| !why.is_empty());
-                (response, if has_failed { Duration::ZERO } else { self.ttl })
+                (response, if has_failed { Duration::ZERO } else { ttl })
             })
         };
-        let response =
-            self.responses.get(&review, Instant::now(), limits::TOKEN_WEBHOOK_TIMEOUT, fetch).await.map_err(
-                |why| {
-                    tracing::warn!(host = self.endpoint.host(), why, "the token webhook request failed");
-                    TokenError::Invalid("the token webhook request failed".into())
-                },
-            )?;
+        let response = self.responses.get(&review, Instant::now(), fetch).await.map_err(|why| {
+            tracing::warn!(host = self.endpoint.host(), why, "the token webhook request failed");
+            TokenError::Invalid("the token webhook request failed".into())
+        })?;
         response.identity(wanted, own)
     }
 }

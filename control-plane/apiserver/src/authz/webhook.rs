@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeSet,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -35,8 +36,8 @@ pub(super) struct Settings {
 /// An authorization webhook client with a decision cache.
 pub(super) struct Webhook {
     settings: Settings,
-    endpoint: Endpoint,
-    responses: Cache<Decision>,
+    endpoint: Arc<Endpoint>,
+    responses: Cache<Decision, String>,
 }
 
 /// The `status` of a SubjectAccessReview.
@@ -50,6 +51,7 @@ struct ReviewStatus {
 
 impl Webhook {
     pub(super) fn new(settings: Settings, endpoint: Endpoint) -> Self {
+        let endpoint = Arc::new(endpoint.with_timeout(settings.timeout));
         Self { settings, endpoint, responses: Cache::new(limits::REVIEW_CACHE_ENTRIES_MAX) }
     }
 
@@ -64,8 +66,7 @@ impl Webhook {
         requester: &Identity,
         what: &Attributes,
     ) -> Result<Decision, String> {
-        let Settings { name, timeout, authorized_ttl, unauthorized_ttl, is_beta, conditions, .. } =
-            &self.settings;
+        let Settings { name, authorized_ttl, unauthorized_ttl, is_beta, conditions, .. } = &self.settings;
         let failed = |why: String| {
             tracing::warn!(name, why, "authorization webhook failed");
             format!("authorization webhook {name:?}: {why}")
@@ -82,19 +83,21 @@ impl Webhook {
         let review = Bytes::from(
             json!({"apiVersion": version, "kind": "SubjectAccessReview", "spec": spec}).to_string(),
         );
-        let fetch = async {
-            let ReviewStatus { allowed, denied, reason } = self.endpoint.review(review.clone()).await?;
+        let (authorized_ttl, unauthorized_ttl) = (*authorized_ttl, *unauthorized_ttl);
+        let (endpoint, body) = (Arc::clone(&self.endpoint), review.clone());
+        let fetch = async move {
+            let ReviewStatus { allowed, denied, reason } = endpoint.review(body).await?;
             let reason = reason.unwrap_or_default();
             Ok(match (denied, allowed) {
                 (true, true) => {
-                    (Decision::DeniedOnError("the webhook both allowed and denied".into()), *authorized_ttl)
+                    (Decision::DeniedOnError("the webhook both allowed and denied".into()), authorized_ttl)
                 }
-                (true, false) => (Decision::Deny(reason), *unauthorized_ttl),
-                (false, true) => (Decision::Allow(reason), *authorized_ttl),
-                (false, false) => (Decision::NoOpinion(reason), *unauthorized_ttl),
+                (true, false) => (Decision::Deny(reason), unauthorized_ttl),
+                (false, true) => (Decision::Allow(reason), authorized_ttl),
+                (false, false) => (Decision::NoOpinion(reason), unauthorized_ttl),
             })
         };
-        self.responses.get(&review, Instant::now(), *timeout, fetch).await.map_err(failed)
+        self.responses.get(&review, Instant::now(), fetch).await.map_err(failed)
     }
 }
 

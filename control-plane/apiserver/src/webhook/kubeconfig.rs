@@ -12,10 +12,11 @@ use futures::FutureExt as _;
 use http::{Request, StatusCode, Uri, header};
 use http_client::{Client, tls::Trust};
 use rustls::ClientConfig;
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::sync::Semaphore;
 
-use super::{failure, retry_after};
+use super::{USER_AGENT, failure, retry_after};
 use crate::{limits, reply::JSON};
 
 /// A webhook URL and its HTTP client.
@@ -24,6 +25,8 @@ pub(crate) struct Endpoint {
     token: Option<String>,
     token_file: Option<PathBuf>,
     client: Client,
+    /// The time limit of a review, which the webhook gets as a query parameter.
+    timeout: Duration,
     /// Limits concurrent calls.
     permits: Semaphore,
 }
@@ -69,10 +72,16 @@ impl Endpoint {
             token: context.token.clone(),
             token_file: context.token_file.as_ref().map(|file| dir.join(file)),
             client: client.build(),
+            timeout: limits::KUBECONFIG_WEBHOOK_TIMEOUT,
             permits: Semaphore::new(limits::WEBHOOK_CALLS_MAX),
         };
         endpoint.token()?;
         Ok(endpoint)
+    }
+
+    /// Replaces the default timeout.
+    pub(crate) fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
     /// Returns the bearer token. The file is read each time, because its token may be rotated.
@@ -98,8 +107,12 @@ impl Endpoint {
     /// whether an established connection was lost.
     async fn send(&self, body: Bytes) -> Result<(StatusCode, Bytes, Option<Duration>), (String, bool)> {
         let _permit = self.permits.acquire().await.expect("the semaphore is never closed");
+        let separator = if self.uri.query().is_some() { '&' } else { '?' };
         let mut request =
-            Request::post(&self.uri).header(header::CONTENT_TYPE, JSON).header(header::ACCEPT, JSON);
+            Request::post(format!("{}{separator}timeout={}", self.uri, go_duration::format(self.timeout)))
+                .header(header::CONTENT_TYPE, JSON)
+                .header(header::ACCEPT, JSON)
+                .header(header::USER_AGENT, USER_AGENT);
         if let Some(token) = self.token().map_err(|why| (why, false))? {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
@@ -111,22 +124,25 @@ impl Endpoint {
         Ok((code, body.map_err(|why| (format!("reading the response: {why}"), true))?, delay))
     }
 
-    /// Posts a review and returns its `status`, retrying transient failures. The caller applies the timeout.
+    /// Posts a review and returns its `status`, retrying transient failures until the timeout.
     /// A webhook that is down fails at once, so that it does not delay every request.
     pub(crate) async fn review<S: DeserializeOwned + Default>(&self, review: Bytes) -> Result<S, String> {
-        #[derive(Deserialize)]
-        struct ReviewResponse<S> {
-            status: Option<S>,
+        let body = tokio::time::timeout(self.timeout, self.post_with_retries(review)).await;
+        let body = body.map_err(|_| "context deadline exceeded")??;
+        let invalid = |why: &dyn std::fmt::Display| format!("the response is not a valid review: {why}");
+        let mut response: serde_json::Map<String, Value> =
+            api::json::from_slice(&body).map_err(|why| invalid(&why))?;
+        match response.remove("status").filter(|status| !status.is_null()) {
+            Some(status) => api::json::from_value(without_nulls(status)).map_err(|why| invalid(&why)),
+            None => Ok(S::default()),
         }
+    }
+
+    async fn post_with_retries(&self, review: Bytes) -> Result<Bytes, String> {
         let mut attempt = 1;
         loop {
             let (why, may_pass, delay) = match self.send(review.clone()).await {
-                Ok((code, body, _)) if code.is_success() => {
-                    let response = api::json::from_slice::<ReviewResponse<S>>(&body);
-                    return response
-                        .map(|response| response.status.unwrap_or_default())
-                        .map_err(|why| format!("the response is not a valid review: {why}"));
-                }
+                Ok((code, body, _)) if code.is_success() => return Ok(body),
                 Ok((code, body, delay)) => {
                     let may_pass = code.is_server_error() && code != StatusCode::SERVICE_UNAVAILABLE
                         || code == StatusCode::TOO_MANY_REQUESTS;
@@ -141,6 +157,13 @@ impl Endpoint {
             attempt += 1;
         }
     }
+}
+
+/// Removes null fields, which Go decodes as empty values.
+fn without_nulls(value: Value) -> Value {
+    let Value::Object(fields) = value else { return value };
+    let set = fields.into_iter().filter(|(_, field)| !field.is_null());
+    Value::Object(set.map(|(name, field)| (name, without_nulls(field))).collect())
 }
 
 /// Connects to the host of an HTTPS URL, whichever name the request has.
@@ -196,8 +219,11 @@ mod tests {
         tokio::spawn(async move {
             for code in [StatusCode::SERVICE_UNAVAILABLE, StatusCode::OK] {
                 let (stream, _) = listener.accept().await.unwrap();
-                let respond = hyper::service::service_fn(move |_: Request<hyper::body::Incoming>| {
-                    let body = http_body_util::Full::new(Bytes::from_static(br#"{"status":true}"#));
+                let respond = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
+                    assert_eq!(request.uri(), "/?timeout=30s");
+                    assert_eq!(request.headers()[header::USER_AGENT], USER_AGENT);
+                    let body = Bytes::from_static(br#"{"status":{"allowed":true,"denied":null}}"#);
+                    let body = http_body_util::Full::new(body);
                     let response = http::Response::builder().status(code).header(header::RETRY_AFTER, "0");
                     std::future::ready(response.header(header::CONNECTION, "close").body(body))
                 });
@@ -207,7 +233,7 @@ mod tests {
             }
         });
         let endpoint = Endpoint::new(&context, Path::new(".")).unwrap();
-        assert_eq!(endpoint.review::<bool>(Bytes::new()).await, Ok(true));
+        assert_eq!(endpoint.review(Bytes::new()).await, Ok(serde_json::json!({"allowed": true})));
     }
 
     #[test]

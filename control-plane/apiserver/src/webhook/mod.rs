@@ -39,6 +39,9 @@ pub use service::{Endpoints, ResolveError, endpoint_slices, ready_endpoints};
 use self::{destination::Destination, lru::LruCache};
 use crate::{limits, reply::JSON};
 
+/// The user agent for JWT issuers and for token, authorization and audit webhooks.
+pub(crate) const USER_AGENT: &str = "kube-apiserver";
+
 /// Calls webhooks.
 pub struct Caller {
     connector: Connector,
