@@ -411,6 +411,12 @@ pub const ISSUER_REQUESTS_MAX: usize = 10;
 /// request.
 pub const ISSUER_KEYS_PAUSE: Duration = Duration::from_secs(10);
 
+/// How long a distributed claim of a JWT is cached, as upstream.
+pub const DISTRIBUTED_CLAIM_TTL: Duration = Duration::from_secs(10);
+
+/// Maximum other issuers of distributed claims whose keys are cached, per configured issuer.
+pub const CLAIM_ISSUERS_MAX: usize = 64;
+
 /// Maximum size of an issuer's discovery document or JWKS.
 pub const ISSUER_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 

@@ -26,6 +26,18 @@ pub(super) enum Step {
     Webhook(Box<Webhook>),
 }
 
+/// An error applying an edited configuration.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReloadError {
+    /// The message names the first invalid field.
+    #[error("{0}")]
+    Invalid(String),
+    #[error(
+        "authorizers: only webhooks can be removed without a restart; restore the file before this server restarts"
+    )]
+    Removed,
+}
+
 impl Default for Chain {
     fn default() -> Self {
         Self(vec![Step::Node, Step::Rbac])
@@ -35,13 +47,11 @@ impl Default for Chain {
 impl Chain {
     /// Parses an edited configuration. Only webhooks may be removed, because all servers can share the file,
     /// and nodes and controllers depend on the other authorizers.
-    pub(super) fn reread(&self, text: &str) -> Result<Self, String> {
-        let new = read(text)?;
+    pub(super) fn reread(&self, text: &str) -> Result<Self, ReloadError> {
+        let new = read(text).map_err(ReloadError::Invalid)?;
         let is_kept = |old: &Step| new.0.iter().any(|step| discriminant(step) == discriminant(old));
         if !self.0.iter().all(|old| matches!(old, Step::Webhook(_)) || is_kept(old)) {
-            return Err("authorizers: only webhooks can be removed without a restart; \
-                        restore the file before this server restarts"
-                .into());
+            return Err(ReloadError::Removed);
         }
         Ok(new)
     }

@@ -129,7 +129,7 @@ impl Authorizer {
     }
 
     /// Applies an edited configuration file. On error, the current chain stays in effect.
-    pub(crate) fn reload(&self, text: &str) -> Result<(), String> {
+    pub(crate) fn reload(&self, text: &str) -> Result<(), chain::ReloadError> {
         self.chain.load_full().reread(text).map(|chain| self.set_chain(chain))
     }
 

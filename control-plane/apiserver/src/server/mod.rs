@@ -216,7 +216,7 @@ impl Server {
             lifecycle.tasks.spawn(
                 "authentication reload",
                 reload::follow(path, shutdown.clone(), move |text| {
-                    let issuers = jwt::Issuers::read(&text, &own, &proxy).map_err(|why| why.to_string());
+                    let issuers = jwt::Issuers::read(&text, &own, &proxy);
                     let authenticator = authenticator.clone();
                     async move { issuers?.with_keys().await.map(|issuers| authenticator.trust(issuers)) }
                 }),

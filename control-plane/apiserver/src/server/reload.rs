@@ -10,7 +10,7 @@ use crate::limits;
 
 /// Calls `apply` with the file's contents after each change, until shutdown. If it fails, the previous
 /// configuration stays in effect and the call is retried, because the cause may lie outside the file.
-pub(crate) async fn follow<F: Future<Output = Result<(), String>>>(
+pub(crate) async fn follow<E: std::error::Error, F: Future<Output = Result<(), E>>>(
     path: PathBuf,
     shutdown: CancellationToken,
     apply: impl Fn(String) -> F,
@@ -29,9 +29,9 @@ pub(crate) async fn follow<F: Future<Output = Result<(), String>>>(
                 tracing::info!(path = %path.display(), "reloaded the configuration");
                 (applied, last_error) = (text, None);
             }
-            Some(Err(why)) if last_error.as_ref() != Some(&why) => {
-                tracing::error!(path = %path.display(), why, "failed to reload the configuration");
-                last_error = Some(why);
+            Some(Err(why)) if last_error != Some(why.to_string()) => {
+                tracing::error!(path = %path.display(), %why, "failed to reload the configuration");
+                last_error = Some(why.to_string());
             }
             Some(Err(_)) | None => {}
         }
@@ -53,7 +53,7 @@ mod tests {
         let apply = |text: String| {
             let mut calls = calls.lock();
             calls.push(text);
-            std::future::ready(if calls.len() == 1 { Err("unreachable".to_owned()) } else { Ok(()) })
+            std::future::ready(if calls.len() == 1 { Err(std::fmt::Error) } else { Ok(()) })
         };
         let edit = async {
             std::fs::write(file.path(), "new").unwrap();

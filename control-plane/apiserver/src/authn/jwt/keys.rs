@@ -13,8 +13,12 @@ use jsonwebtoken::{Algorithm, DecodingKey, jwk::Jwk};
 use serde_json::Value;
 use tokio::{sync::Mutex, time::Instant};
 
-use super::{Claims, config::Issuer};
-use crate::{limits, webhook::failure};
+use super::{
+    Claims, ConfigError,
+    config::Issuer,
+    error::{Error, Fault, FetchError},
+};
+use crate::{limits, webhook::USER_AGENT};
 
 /// The accepted signing algorithms. Symmetric ones are excluded, because any verifier could also forge
 /// tokens.
@@ -58,22 +62,25 @@ pub struct Keys {
     discovery: String,
     http: Client,
     known: Arc<ArcSwapOption<Vec<Key>>>,
+    /// The last `jwks_uri`, for when the discovery document is unavailable.
+    location: Arc<ArcSwapOption<String>>,
     /// The time of the last fetch. Locked during a fetch, so that concurrent requests share it.
     last_fetch: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Keys {
     /// Creates an empty cache. Keys are fetched on first use.
-    pub(crate) fn new(issuer: &Issuer, proxy: &crate::HttpProxy) -> Result<Self, String> {
+    pub(crate) fn new(issuer: &Issuer, proxy: &crate::HttpProxy) -> Result<Self, ConfigError> {
         let trust = match issuer.certificate_authority.as_str() {
             "" => Trust::system(),
-            pem => Trust::bundle(pem.as_bytes()).map_err(|why| why.to_string())?,
+            pem => Trust::bundle(pem.as_bytes()).map_err(|why| ConfigError::Authority(why.to_string()))?,
         };
         Ok(Self {
             issuer: issuer.url.clone(),
             discovery: issuer.discovery_url.clone().unwrap_or_else(|| discovery_url(&issuer.url)),
             http: proxy.configure(Client::builder(Arc::new(trust.anonymous()))).https_only().build(),
             known: Arc::default(),
+            location: Arc::default(),
             last_fetch: Arc::default(),
         })
     }
@@ -85,6 +92,7 @@ impl Keys {
             discovery: discovery_url(url),
             http: self.http.clone(),
             known: Arc::default(),
+            location: Arc::default(),
             last_fetch: Arc::default(),
         }
     }
@@ -99,36 +107,36 @@ impl Keys {
     }
 
     /// Verifies the signature and returns the token's claims.
-    pub(crate) async fn verify(&self, token: &str) -> Result<Claims, String> {
-        let failed = |why: &dyn std::fmt::Display| format!("oidc: verify token: {why}");
+    pub(crate) async fn verify(&self, token: &str) -> Result<Claims, Error> {
         let header = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default());
-        let header = header.map_err(|why| failed(&why))?;
-        let header: Header = api::json::from_slice(&header).map_err(|why| failed(&why))?;
+        let header = header.map_err(|why| Error::Header(Arc::new(why)))?;
+        let header: Header = api::json::from_slice(&header).map_err(|why| Error::Header(Arc::new(why)))?;
         if header.alg != ES512 && !header.alg.parse::<Algorithm>().is_ok_and(|alg| ALGORITHMS.contains(&alg))
         {
-            return Err(failed(&format!(
-                "oidc: id token signed with unsupported algorithm {:?}",
-                header.alg
-            )));
+            return Err(Error::Algorithm(header.alg));
         }
         let known = self.known.load_full();
         if let Some(claims) = known.as_deref().and_then(|keys| check(keys, token, &header)) {
             return Ok(claims);
         }
         // The issuer may have rotated its keys, so refresh them and retry.
-        let keys = self.refresh(known.as_ref()).await.map_err(|why| failed(&why))?;
-        check(&keys, token, &header).ok_or_else(|| failed(&"failed to verify id token signature"))
+        let keys = self.refresh(known.as_ref()).await?;
+        check(&keys, token, &header).ok_or(Error::Signature)
     }
 
     /// Fetches and caches the keys.
-    pub(super) async fn load(&self) -> Result<(), String> {
-        let keys = self.fetch().await?;
-        self.known.store(Some(Arc::new(keys)));
+    pub(super) async fn load(&self) -> Result<(), FetchError> {
+        let location = self.locate().await.or_else(|why| self.location.load_full().ok_or(why))?;
+        self.location.store(Some(Arc::clone(&location)));
+        let set = self.get_json(&location).await?;
+        let all = set["keys"].as_array().ok_or_else(|| Fault::NoKeys.at(&location))?;
+        // Skip keys with other uses or unsupported types.
+        self.known.store(Some(Arc::new(all.iter().filter_map(read).collect())));
         Ok(())
     }
 
     /// Fetches the keys, unless they have changed since `known` or the last fetch was too recent.
-    async fn refresh(&self, known: Option<&Arc<Vec<Key>>>) -> Result<Arc<Vec<Key>>, String> {
+    async fn refresh(&self, known: Option<&Arc<Vec<Key>>>) -> Result<Arc<Vec<Key>>, Error> {
         let mut last_fetch = Arc::clone(&self.last_fetch).lock_owned().await;
         let now = self.known.load_full();
         let is_new = match (&now, known) {
@@ -148,56 +156,54 @@ impl Keys {
                 drop(last_fetch);
                 outcome
             });
-            loading.await.map_err(|why| why.to_string())?.map_err(|why| format!("fetching keys {why}"))?;
+            loading.await.map_err(|_| Error::NoKeys)?.map_err(Error::Keys)?;
         }
-        self.known.load_full().ok_or_else(|| "the issuer's keys are not available".into())
+        self.known.load_full().ok_or(Error::NoKeys)
     }
 
-    async fn fetch(&self) -> Result<Vec<Key>, String> {
+    /// Reads the URL of the keys from the discovery document.
+    async fn locate(&self) -> Result<Arc<String>, FetchError> {
         let about = self.get_json(&self.discovery).await?;
         if about["issuer"] != self.issuer.as_str() {
-            return Err(format!(
-                "oidc: issuer did not match the issuer returned by provider, expected {:?} got {}",
-                self.issuer, about["issuer"]
-            ));
+            let (expected, found) = (self.issuer.clone(), about["issuer"].to_string());
+            return Err(Fault::Issuer { expected, found }.at(&self.discovery));
         }
-        let permit = about["jwks_uri"].as_str().ok_or("provider did not return JWKS URL")?;
-        let set = self.get_json(permit).await?;
-        let all = set["keys"].as_array().ok_or("the JWKS has no keys")?;
-        // Skip keys with other uses or unsupported types.
-        Ok(all.iter().filter_map(read).collect())
+        let location = about["jwks_uri"].as_str().ok_or_else(|| Fault::NoKeysUrl.at(&self.discovery))?;
+        Ok(Arc::new(location.to_owned()))
     }
 
-    async fn get_json(&self, url: &str) -> Result<Value, String> {
-        api::json::from_slice(&self.get(url, None).await?).map_err(|why| format!("{url}: {why}"))
+    async fn get_json(&self, url: &str) -> Result<Value, FetchError> {
+        api::json::from_slice(&self.get(url, None).await?).map_err(|why| Fault::Json(Arc::new(why)).at(url))
     }
 
     /// Fetches a URL, following redirects. The bearer token is sent only to the URL's own host.
-    pub(super) async fn get(&self, url: &str, token: Option<&str>) -> Result<Bytes, String> {
+    pub(super) async fn get(&self, url: &str, token: Option<&str>) -> Result<Bytes, FetchError> {
         let fetched = tokio::time::timeout(limits::ISSUER_TIMEOUT, self.follow_redirects(url, token)).await;
-        fetched.unwrap_or_else(|_| Err("request timed out".into())).map_err(|why| format!("{url}: {why}"))
+        fetched.unwrap_or(Err(Fault::Timeout)).map_err(|fault| fault.at(url))
     }
 
-    async fn follow_redirects(&self, url: &str, token: Option<&str>) -> Result<Bytes, String> {
-        let first = url.parse::<Uri>().map_err(|why| why.to_string())?;
+    async fn follow_redirects(&self, url: &str, token: Option<&str>) -> Result<Bytes, Fault> {
+        let first = url.parse::<Uri>().map_err(Fault::request)?;
         let mut uri = first.clone();
         for _ in 0..limits::ISSUER_REQUESTS_MAX {
-            let mut request = Request::get(&uri).header(header::ACCEPT, "application/json, */*");
+            let mut request = Request::get(&uri)
+                .header(header::ACCEPT, "application/json, */*")
+                .header(header::USER_AGENT, USER_AGENT);
             if let Some(token) = token.filter(|_| uri.authority() == first.authority()) {
                 request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
             }
-            let request = request.body(full(Bytes::new())).map_err(|why| why.to_string())?;
-            let response = self.http.request(request).await.map_err(|why| failure::explain(&why))?;
+            let request = request.body(full(Bytes::new())).map_err(Fault::request)?;
+            let response = self.http.request(request).await.map_err(Fault::request)?;
             let code = response.status();
             if code.is_success() {
                 let body = http_client::read(response.into_body(), limits::ISSUER_RESPONSE_BYTES_MAX).await;
-                return body.map_err(|why| why.to_string());
+                return body.map_err(|why| Fault::Request(why.into()));
             }
             let location = response.headers().get(header::LOCATION).filter(|_| code.is_redirection());
             let next = location.and_then(|location| resolve(&uri, location.to_str().ok()?));
-            uri = next.ok_or_else(|| code.to_string())?;
+            uri = next.ok_or(Fault::Status(code))?;
         }
-        Err("too many redirects".into())
+        Err(Fault::Redirects)
     }
 }
 
@@ -233,7 +239,8 @@ fn read(key: &Value) -> Option<Key> {
 }
 
 fn check(keys: &[Key], token: &str, header: &Header) -> Option<Claims> {
-    let mut named = keys.iter().filter(|key| header.kid.is_none() || key.id == header.kid);
+    let is_unnamed = header.kid.as_deref().is_none_or(str::is_empty);
+    let mut named = keys.iter().filter(|key| is_unnamed || key.id == header.kid);
     named.find_map(|key| match &key.public {
         PublicKey::P521(point)
             if header.alg == ES512 && key_pair::jwt::is_signed_with_es512(token, point) =>
@@ -263,7 +270,7 @@ mod tests {
         let keys = [read(&json!({"kty": "EC", "crv": "P-521", "x": encode(x), "y": encode(y)})).unwrap()];
         let message = format!("{}.{}", encode(br#"{"alg":"ES512"}"#), encode(br#"{"sub":"ann"}"#));
         let signed = encode(pair.sign(&SystemRandom::new(), message.as_bytes()).unwrap().as_ref());
-        let header = Header { alg: ES512.into(), kid: None };
+        let header = Header { alg: ES512.into(), kid: Some(String::new()) };
         assert_eq!(check(&keys, &format!("{message}.{signed}"), &header).unwrap()["sub"], "ann");
         assert!(check(&keys, &format!("A{message}.{signed}"), &header).is_none());
     }

@@ -2,7 +2,10 @@
 //!
 //! Maps token claims to a user, without I/O. Expressions are compiled when the configuration is loaded.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use api::status::Cause;
 use expressions::{Bindings, Budget, Environment, Expression, Type};
@@ -12,6 +15,7 @@ use serde_json::{Value, json};
 use super::{
     Claims,
     config::{ClaimMappings, ClaimRule, Source, UserRule},
+    error::MappingError,
 };
 use crate::authn::{CREDENTIAL_ID, Identity};
 
@@ -180,7 +184,7 @@ impl Mapping {
     }
 
     /// Validates the claims and maps them to a user.
-    pub(crate) fn identity(&self, claims: Claims) -> Result<Identity, String> {
+    pub(crate) fn identity(&self, claims: Claims) -> Result<Identity, MappingError> {
         let id = claims.get("jti").and_then(Value::as_str).filter(|id| !id.is_empty());
         let id = id.map(|id| format!("JTI={id}"));
         let mut claims = Value::Object(claims);
@@ -213,36 +217,38 @@ impl Mapping {
         let presented = json!({"username": user, "uid": uid, "groups": groups, "extra": extra});
         check_rules(&self.of_user, "user", &presented, "user info validation rule")?;
         if let Some(name) = groups.iter().chain([&user]).find(|name| api::identity::is_reserved(name)) {
-            return Err(format!("oidc: the name {name:?} is reserved for the cluster"));
+            return Err(MappingError::Reserved(name.clone()));
         }
         let caller = Caller { user, uid, groups, extra, ..Caller::default() };
         Ok(Identity { caller }.authenticated())
     }
 
-    fn username(&self, claims: &Value) -> Result<String, String> {
-        let from = self.username.as_ref().ok_or("oidc: no username is configured")?;
+    fn username(&self, claims: &Value) -> Result<String, MappingError> {
+        let from = self.username.as_ref().ok_or(MappingError::NoUsername)?;
         let name = text(&value(from, claims, "username", true)?, "username")?;
         if let From::Claim { name: claim, .. } = from
             && claim == "email"
             && claims.get("email_verified").is_some_and(|verified| *verified != Value::Bool(true))
         {
-            return Err("oidc: email not verified".into());
+            return Err(MappingError::UnverifiedEmail);
         }
         if name.is_empty() && matches!(from, From::Expression(_)) {
-            return Err("oidc: empty username via CEL expression is not allowed".into());
+            return Err(MappingError::EmptyUsername);
         }
         Ok(format!("{}{name}", prefix(from)))
     }
 
-    fn check_required(&self, claims: &Value) -> Result<(), String> {
+    fn check_required(&self, claims: &Value) -> Result<(), MappingError> {
         for (claim, wanted) in &self.required {
             let Some(found) = claims.get(claim) else {
-                return Err(format!("oidc: required claim {claim} not present in ID token"));
+                return Err(MappingError::RequiredMissing(claim.clone()));
             };
             if found.as_str() != Some(wanted) {
-                return Err(format!(
-                    "oidc: required claim {claim} value does not match. Got = {found}, want = {wanted}"
-                ));
+                return Err(MappingError::RequiredDiffers {
+                    claim: claim.clone(),
+                    found: found.to_string(),
+                    wanted: wanted.clone(),
+                });
             }
         }
         Ok(())
@@ -266,38 +272,48 @@ fn prefix(from: &From) -> &str {
     }
 }
 
-fn value(from: &From, claims: &Value, what: &str, is_required: bool) -> Result<Value, String> {
+fn value(from: &From, claims: &Value, what: &'static str, is_required: bool) -> Result<Value, MappingError> {
     match from {
         From::Expression(expression) => evaluate(expression, "claims", claims, what),
         From::Claim { name, .. } => match claims.get(name) {
-            None if is_required => Err(format!("oidc: parse {what} claims {name:?}: claim not present")),
+            None if is_required => Err(MappingError::Missing { what, claim: name.clone() }),
             found => Ok(found.cloned().unwrap_or_default()),
         },
     }
 }
 
-fn evaluate(expression: &Expression, name: &str, of: &Value, what: &str) -> Result<Value, String> {
+fn evaluate(
+    expression: &Expression,
+    name: &str,
+    of: &Value,
+    what: &'static str,
+) -> Result<Value, MappingError> {
     let result = expression.evaluate(&Bindings::new().json(name, of), &mut Budget::new(Budget::OBJECT));
     let result = result.and_then(|result| result.to_json());
-    result.map_err(|why| format!("oidc: error evaluating {what} claim expression: {why}"))
+    result.map_err(|why| MappingError::Expression { what, cause: Arc::new(why) })
 }
 
-fn text(value: &Value, what: &str) -> Result<String, String> {
-    value.as_str().map(str::to_owned).ok_or_else(|| format!("oidc: {what} claim must be a string"))
+fn text(value: &Value, what: &'static str) -> Result<String, MappingError> {
+    value.as_str().map(str::to_owned).ok_or(MappingError::NotString(what))
 }
 
 /// Accepts a string or a list of strings, because some issuers send a single group as a string. As upstream,
 /// a claim's empty and null items yield the bare prefix, while an expression's empty items are dropped.
-fn texts(value: &Value, prefix: &str, what: &str, is_claim: bool) -> Result<Vec<String>, String> {
+fn texts(
+    value: &Value,
+    prefix: &str,
+    what: &'static str,
+    is_claim: bool,
+) -> Result<Vec<String>, MappingError> {
     let all = match value {
         Value::Null => return Ok(Vec::new()),
         Value::String(_) => std::slice::from_ref(value),
         Value::Array(all) => all,
-        _ => return Err(format!("oidc: {what} must be a string or a list of strings")),
+        _ => return Err(MappingError::NotStrings(what)),
     };
     let all: Option<Vec<&str>> =
         all.iter().map(|one| if is_claim && one.is_null() { Some("") } else { one.as_str() }).collect();
-    let all = all.ok_or_else(|| format!("oidc: {what} must be a string or a list of strings"))?;
+    let all = all.ok_or(MappingError::NotStrings(what))?;
     Ok(all
         .into_iter()
         .filter(|one| is_claim || !one.is_empty())
@@ -305,7 +321,7 @@ fn texts(value: &Value, prefix: &str, what: &str, is_claim: bool) -> Result<Vec<
         .collect())
 }
 
-fn check_rules(rules: &[Rule], name: &str, of: &Value, what: &str) -> Result<(), String> {
+fn check_rules(rules: &[Rule], name: &str, of: &Value, what: &'static str) -> Result<(), MappingError> {
     for rule in rules {
         if evaluate(&rule.expression, name, of, what)? != Value::Bool(true) {
             let message = if rule.message.is_empty() {
@@ -313,7 +329,7 @@ fn check_rules(rules: &[Rule], name: &str, of: &Value, what: &str) -> Result<(),
             } else {
                 rule.message.clone()
             };
-            return Err(format!("oidc: error evaluating {what}: {message}"));
+            return Err(MappingError::Rule { what, message });
         }
     }
     Ok(())

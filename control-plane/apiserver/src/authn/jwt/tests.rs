@@ -14,6 +14,9 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 
+/// While the key has this ID, the provider serves no discovery document.
+const UNDISCOVERABLE: &str = "undiscoverable";
+
 /// A test OpenID Connect provider.
 struct Provider {
     url: String,
@@ -48,9 +51,12 @@ impl Provider {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let response = service_fn(move |request: http::Request<hyper::body::Incoming>| {
                         let path = request.uri().path();
+                        assert!(request.headers().contains_key("user-agent"));
+                        fetches.fetch_add(usize::from(matches!(path, "/keys" | "/claims")), Ordering::SeqCst);
                         let body = if path == "/keys" {
-                            fetches.fetch_add(1, Ordering::SeqCst);
                             json!({"keys": [{"kty": "new-kind", "kid": "other"}, public(&key.lock())]})
+                        } else if key.lock().0 == UNDISCOVERABLE {
+                            Value::Null
                         } else {
                             json!({"issuer": url, "jwks_uri": format!("{url}/moved")})
                         };
@@ -137,6 +143,11 @@ async fn claims_are_mapped_to_a_user() {
         (json!({"nbf": 9_999_999_999_i64}), "not valid yet"),
         (json!({"nbf": jiff::Timestamp::now().as_second() + 200}), "not valid yet"),
         (json!({"nbf": "9999999999"}), "not valid yet"),
+        (json!({"nbf": "soon"}), "nbf has the wrong type"),
+        (json!({"iat": true}), "iat has the wrong type"),
+        (json!({"sub": 42}), "sub has the wrong type"),
+        (json!({"aud": ["kontiki", 1]}), "aud has the wrong type"),
+        (json!({"_claim_names": {"other": "a"}}), "has no source"),
         (json!({"email_verified": false}), "email not verified"),
         (json!({"email": 1}), "username claim must be a string"),
         (json!({"groups": {"a": 1}}), "group must be a string or a list of strings"),
@@ -161,6 +172,31 @@ async fn a_new_key_is_fetched_and_a_foreign_one_refused() {
     assert_eq!(provider.fetches.load(Ordering::SeqCst), 1);
     let issuers = provider.trusted(json!({}));
     assert!(issuers.authenticate(&token).await.unwrap().is_ok());
+}
+
+#[tokio::test]
+async fn a_new_key_is_fetched_without_the_discovery_document() {
+    let provider = Provider::start().await;
+    let issuers = provider.trusted(json!({})).with_keys().await.unwrap();
+    provider.renew(UNDISCOVERABLE);
+    issuers.authenticate(&provider.token(json!({}))).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn distributed_claims_and_the_keys_of_their_issuer_are_cached() {
+    let (provider, other) = (Provider::start().await, Provider::start().await);
+    let both = format!("{}{}", provider.ca, other.ca);
+    let issuer = json!({"url": provider.url, "audiences": ["kontiki"], "certificateAuthority": both});
+    let issuers = provider.trusted(json!({"issuer": issuer}));
+    let [dev, ops] = ["dev", "ops"].map(|group| {
+        let access_token = other.token(json!({"groups": [group]}));
+        let source = json!({"endpoint": format!("{}/claims", other.url), "access_token": access_token});
+        (group, provider.token(json!({"_claim_names": {"groups": "a"}, "_claim_sources": {"a": source}})))
+    });
+    for (group, token) in [&dev, &ops, &dev] {
+        assert!(issuers.authenticate(token).await.unwrap().unwrap().is_in(group));
+    }
+    assert_eq!(other.fetches.load(Ordering::SeqCst), 3, "two claims and one set of keys");
 }
 
 #[tokio::test]
