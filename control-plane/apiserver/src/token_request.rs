@@ -41,6 +41,14 @@ static FIELDS: LazyLock<Selection> = LazyLock::new(|| {
     Selection::only(paths.map(|path| path.split('.')))
 });
 
+/// An object that determines the audiences of a pod's volume does not exist.
+#[derive(Debug, thiserror::Error)]
+#[error("{kind} {name:?} not found")]
+struct MissingObject {
+    kind: api::GroupResource,
+    name: String,
+}
+
 /// Handles a TokenRequest for the service account `target`. Returns the response and any warnings.
 pub async fn issue(
     registry: &Registry,
@@ -314,7 +322,7 @@ async fn check_node(
         return Err(forbid("node may only request 0 or 1 audiences"));
     }
     let audience = text(spec, "/audiences/0");
-    let failed = |why: String| forbid(&format!("error validating audience {audience:?}: {why}"));
+    let failed = |why: MissingObject| forbid(&format!("error validating audience {audience:?}: {why}"));
     if uses_audience(registry, &pod, audience).map_err(failed)? {
         return Ok(());
     }
@@ -337,9 +345,9 @@ async fn check_node(
 
 /// Whether a volume of the pod needs a token for the audience, through a projection or a CSI driver's
 /// `tokenRequests`. Fails if the answer depends on a missing object.
-fn uses_audience(registry: &Registry, pod: &Value, audience: &str) -> Result<bool, String> {
+fn uses_audience(registry: &Registry, pod: &Value, audience: &str) -> Result<bool, MissingObject> {
     let is_for = |token: &Value| token.is_object() && text(token, "/audience") == audience;
-    let is_used_by = |volume: &Value| -> Result<bool, String> {
+    let is_used_by = |volume: &Value| -> Result<bool, MissingObject> {
         if items(volume, "/projected/sources").any(|source| is_for(&source["serviceAccountToken"])) {
             return Ok(true);
         }
@@ -371,7 +379,7 @@ const MIGRATED_VOLUMES: [(&str, &str); 7] = [
 ];
 
 /// Returns the CSI driver of a volume, inline or through its claim.
-fn driver_of(registry: &Registry, pod: &Value, volume: &Value) -> Result<Option<String>, String> {
+fn driver_of(registry: &Registry, pod: &Value, volume: &Value) -> Result<Option<String>, MissingObject> {
     let of_source = |source: &Value| {
         let migrated = MIGRATED_VOLUMES.iter().find(|(field, _)| source[*field].is_object());
         source["csi"]["driver"].as_str().or(migrated.map(|(_, driver)| *driver)).map(str::to_owned)
@@ -392,10 +400,10 @@ fn cached_object(
     singular: &str,
     namespace: &str,
     name: &str,
-) -> Result<Value, String> {
+) -> Result<Value, MissingObject> {
     let cached = registry.cached(&GroupVersionResource::new(group, "v1", &format!("{singular}s")));
     let found =
         cached.and_then(|all| api::json::trusted::from_slice(&all.get(namespace, name)?.json.bytes()).ok());
-    let dot = if group.is_empty() { "" } else { "." };
-    found.ok_or_else(|| format!("{singular}{dot}{group} {name:?} not found"))
+    let kind = || api::GroupResource { group: group.into(), resource: singular.into() };
+    found.ok_or_else(|| MissingObject { kind: kind(), name: name.into() })
 }
