@@ -422,9 +422,20 @@ impl Entry<'_> {
         self.started.elapsed()
     }
 
+    /// Records the code of a short response that has yet to be sent. The entry completes when the returned
+    /// guard is dropped.
+    pub fn complete_later(mut self, code: u16) -> (Option<CompletionGuard>, Duration) {
+        if self.decision.level == Level::None || !self.decision.records(Stage::ResponseComplete) {
+            return (None, self.complete(code, None));
+        }
+        (self.outcome, self.is_over) = (Some(ResponseStatus::code(code)), true);
+        let (auditor, event, timing) = (Arc::clone(self.auditor), Some(self.event()), Some(self.timing()));
+        (Some(CompletionGuard { auditor, event, timing }), self.started.elapsed())
+    }
+
     /// Records the start of a long-running response with this code. The entry completes when the returned
     /// guard is dropped.
-    pub fn response_started(mut self, code: u16) -> (Option<LongRunningGuard>, Duration) {
+    pub fn response_started(mut self, code: u16) -> (Option<CompletionGuard>, Duration) {
         let took = self.started.elapsed();
         self.outcome = Some(ResponseStatus::code(code));
         if self.decision.level == Level::None {
@@ -441,7 +452,11 @@ impl Entry<'_> {
         }
         let is_recorded = self.decision.records(Stage::ResponseComplete);
         (
-            is_recorded.then(|| LongRunningGuard { auditor: Arc::clone(self.auditor), event: Some(event) }),
+            is_recorded.then(|| CompletionGuard {
+                auditor: Arc::clone(self.auditor),
+                event: Some(event),
+                timing: None,
+            }),
             took,
         )
     }
@@ -466,15 +481,18 @@ impl Entry<'_> {
             &[Stage::ResponseComplete]
         };
         for &stage in stages.iter().filter(|stage| self.decision.records(**stage)) {
-            let (mut event, took) = (self.event(), self.waited + self.started.elapsed());
+            let mut event = self.event();
             event.stage = stage;
-            if stage == Stage::ResponseComplete && took > limits::AUDIT_SLOW_REQUEST {
-                event.annotations.insert(TOTAL_LATENCY.to_owned(), go_duration::format(took));
-                let impersonation = self.origin.impersonation_latency.get().copied().map(go_duration::format);
-                event.annotations.extend(impersonation.map(|took| (IMPERSONATION_LATENCY.to_owned(), took)));
+            if stage == Stage::ResponseComplete {
+                self.timing().annotate(&mut event);
             }
             self.auditor.emit(event);
         }
+    }
+
+    fn timing(&self) -> Timing {
+        let impersonation = self.origin.impersonation_latency.get().copied();
+        Timing { waited: self.waited, started: self.started, impersonation }
     }
 
     fn event(&self) -> Event {
@@ -517,17 +535,43 @@ impl Drop for Entry<'_> {
     }
 }
 
-/// A guard for a long-running request. Dropping it records the `ResponseComplete` stage.
-pub struct LongRunningGuard {
-    auditor: Arc<Auditor>,
-    event: Option<Event>,
+/// The inputs of the latency annotations. See the fields of [`Entry`] and [`Origin`].
+struct Timing {
+    waited: Duration,
+    started: Instant,
+    impersonation: Option<Duration>,
 }
 
-impl Drop for LongRunningGuard {
+impl Timing {
+    /// Adds the latency annotations if the request was slow.
+    fn annotate(&self, event: &mut Event) {
+        let took = self.waited + self.started.elapsed();
+        if took > limits::AUDIT_SLOW_REQUEST {
+            for (key, latency) in [(TOTAL_LATENCY, Some(took)), (IMPERSONATION_LATENCY, self.impersonation)] {
+                event
+                    .annotations
+                    .extend(latency.map(|latency| (key.to_owned(), go_duration::format(latency))));
+            }
+        }
+    }
+}
+
+/// A guard for a response that is being sent. Dropping it records the `ResponseComplete` stage.
+pub struct CompletionGuard {
+    auditor: Arc<Auditor>,
+    event: Option<Event>,
+    /// `None` for a long-running request.
+    timing: Option<Timing>,
+}
+
+impl Drop for CompletionGuard {
     fn drop(&mut self) {
         if let Some(mut event) = self.event.take() {
             event.stage = Stage::ResponseComplete;
             event.stage_timestamp = timestamp(jiff::Timestamp::now());
+            if let Some(timing) = &self.timing {
+                timing.annotate(&mut event);
+            }
             self.auditor.emit(event);
         }
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::{meta, schema::parse_json};
 use bytes::Bytes;
+use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use registry::AuditAnnotations;
 use serde_json::Value;
@@ -12,6 +13,7 @@ use super::{
     event::{Event, ResponseStatus, TRUNCATED},
     policy::Level,
 };
+use crate::reply::{Reply, Response};
 
 /// Records the objects of a request, or does nothing if the request is not audited. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -79,6 +81,16 @@ impl Objects {
         }
     }
 
+    /// Records the body of a small response if it is JSON.
+    pub async fn record_body(&self, response: Response) -> Reply {
+        let (parts, body) = response.into_parts();
+        let body = body.collect().await.map_err(api::Status::internal)?.to_bytes();
+        if let Ok(decoded) = parse_json(&body) {
+            self.record_response_value(decoded.value);
+        }
+        Ok(Response::from_parts(parts, http_client::full(body)))
+    }
+
     /// Records the `Status` with which a successful request responds.
     pub fn record_success(&self, status: &api::Status) {
         if let Some(state) = &self.0 {
@@ -91,17 +103,19 @@ impl Objects {
         self.0.as_ref().is_some_and(|state| state.level >= Level::RequestResponse)
     }
 
-    /// Records the response object, if the level requires it.
+    /// Records or replaces the response object, if the level requires it.
     pub fn record_response_value(&self, object: Value) {
         if let Some(state) = self.0.as_ref().filter(|_| self.records_response()) {
-            state.objects.lock().response = Some(object);
+            let mut objects = state.objects.lock();
+            (objects.response, objects.is_cut) = (Some(object), false);
         }
     }
 
     /// Marks the response as too large to record.
     pub fn omit_response(&self) {
         if let Some(state) = &self.0 {
-            state.objects.lock().is_cut = true;
+            let mut objects = state.objects.lock();
+            (objects.response, objects.is_cut) = (None, true);
         }
     }
 
@@ -151,10 +165,12 @@ fn redact(object: &mut Value) {
     }
 }
 
-/// Removes managed fields from an object, or from the items of a list.
+/// Removes managed fields from an object, from the items of a list, or from the rows of a Table.
 fn strip(object: &mut Value) {
     let items = object.get_mut("items").and_then(Value::as_array_mut);
     items.into_iter().flatten().for_each(strip);
+    let rows = object.get_mut("rows").and_then(Value::as_array_mut);
+    rows.into_iter().flatten().filter_map(|row| row.get_mut("object")).for_each(strip);
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
     }

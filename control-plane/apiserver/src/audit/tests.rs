@@ -199,3 +199,17 @@ async fn a_status_is_recorded_with_its_details_and_latency() {
         json!(["Success", 200, "u"])
     );
 }
+
+#[tokio::test]
+async fn the_latency_includes_sending_the_response() {
+    let events = recorded(Options::default(), Method::POST, PODS, |entry| {
+        let auditor = Arc::clone(entry.auditor);
+        entry.origin.impersonation_latency.get_or_init(|| Duration::from_millis(2));
+        let mut guard = entry.complete_later(201).0.unwrap();
+        assert_eq!(auditor.events.get(), 0);
+        guard.timing.as_mut().unwrap().started -= Duration::from_secs(1);
+    })
+    .await;
+    assert!(events[0]["annotations"][TOTAL_LATENCY].is_string());
+    assert_eq!(events[0]["annotations"][IMPERSONATION_LATENCY], "2ms");
+}

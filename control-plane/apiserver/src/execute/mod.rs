@@ -31,7 +31,7 @@ use tracing::Instrument as _;
 
 pub use self::{
     past::bad_path,
-    verbs::{Authorized, List, Write},
+    verbs::{Authorized, List, Write, list_metadata},
 };
 use crate::{
     aggregation::{self, ExtensionServer},
@@ -103,6 +103,8 @@ pub enum Route<'a> {
         past: Option<Registry>,
         /// Whether the catalog is known to have all CRDs and APIServices that the response depends on.
         is_current: bool,
+        /// Records the response.
+        audit: audit::Objects,
     },
 }
 
@@ -133,15 +135,21 @@ pub struct Executed<T> {
 
 /// The resources that a request holds after its handler has returned.
 pub enum Held {
-    /// The seats of a short request, which must be released by the deadline.
-    Seats(Option<Seats>, Instant),
+    /// The state of a short request, which must be released by the deadline.
+    Seats(ShortRequest, Instant),
     /// The state of a long-running request.
     Open(OpenRequest),
 }
 
+/// A guard for a short request. Dropping it completes the audit entry and frees the seats.
+pub struct ShortRequest {
+    _audit: Option<Box<audit::CompletionGuard>>,
+    _seats: Option<Seats>,
+}
+
 /// A guard for a long-running request. Dropping it completes the audit entry and frees the watch budget.
 pub struct OpenRequest {
-    _audit: Option<Box<audit::LongRunningGuard>>,
+    _audit: Option<Box<audit::CompletionGuard>>,
     _watch: Option<WatchSlot>,
 }
 
@@ -221,7 +229,7 @@ impl Executor {
             let authorization = async {
                 if is_public {
                     entry.record_decision(Box::pin(authorizer.authorize_public(requester, what)).await)?;
-                    return Ok((Route::Path { past: None, is_current: true }, None));
+                    return Ok((Route::Path { past: None, is_current: true, audit: entry.objects() }, None));
                 }
                 let decision =
                     authorizer.authorize(requester, what).instrument(traces::stage("authorization"));
@@ -264,7 +272,9 @@ impl Executor {
                 (Ok((value, Held::Open(open))), code, took)
             }
             Ok((Output { value, code, .. }, seats, deadline, _)) => {
-                (Ok((value, Held::Seats(seats, deadline))), code, entry.complete(code, None))
+                let (audit, took) = entry.complete_later(code);
+                let short = ShortRequest { _audit: audit.map(Box::new), _seats: seats };
+                (Ok((value, Held::Seats(short, deadline))), code, took)
             }
             Err(status) => {
                 let (code, took) = (status.code, entry.complete(status.code, Some(&status)));
@@ -341,7 +351,7 @@ impl Executor {
         }
         if !what.is_resource() {
             let past = what.moment.map(|_| registry.into_owned());
-            return Ok((Route::Path { past, is_current }, permit));
+            return Ok((Route::Path { past, is_current, audit }, permit));
         }
         let row = served::find(&registry, what).await?;
         Ok((Route::Resource(Authorized { executor: self, request, registry, row, audit }), permit))

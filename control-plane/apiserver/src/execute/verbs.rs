@@ -87,6 +87,11 @@ impl Authorized<'_> {
         self.row.served_by(&self.request.what.subresource)
     }
 
+    /// Returns the audit record, for a transport that responds with another shape than the object's.
+    pub fn audit(&self) -> &audit::Objects {
+        &self.audit
+    }
+
     /// Reads one object or subresource.
     pub async fn get(&self, resource_version: &str) -> Result<Bytes, Status> {
         let (Self { executor, request, registry, row, .. }, what) = (self, self.attributes("get"));
@@ -324,10 +329,22 @@ impl Authorized<'_> {
         self.audit.record_response_value(json!({
             "kind": self.row.list_kind,
             "apiVersion": self.row.api_version(),
-            "metadata": {"resourceVersion": listed.revision.to_string()},
+            "metadata": list_metadata(listed),
             "items": listed.items.iter().filter_map(decode).collect::<Vec<_>>(),
         }));
     }
+}
+
+/// Returns the `metadata` of a list.
+pub fn list_metadata(listed: &Listed) -> Value {
+    let mut metadata = json!({"resourceVersion": listed.revision.to_string()});
+    if !listed.continue_token.is_empty() {
+        metadata["continue"] = listed.continue_token.clone().into();
+    }
+    if let Some(remaining) = listed.remaining.filter(|n| *n > 0) {
+        metadata["remainingItemCount"] = remaining.into();
+    }
+    metadata
 }
 
 /// Rejects a body of another kind, whose sender may expect options that would be ignored.

@@ -6,7 +6,7 @@ use api::{Status, protobuf};
 use bytes::Bytes;
 use futures::stream;
 use registry::{CachedEncoding, Encoded, Listed, Resource};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::{
     cbor,
@@ -16,8 +16,9 @@ use super::{
     protobuf_items::Items,
 };
 use crate::{
+    audit,
     context::Context,
-    execute::List,
+    execute::{Authorized, List, list_metadata},
     limits,
     reply::{self, BoxError, Reply, Response},
     tables,
@@ -26,11 +27,11 @@ use crate::{
 /// Builds a list response in the negotiated representation.
 pub(super) async fn respond(
     context: &Context,
-    row: &Resource,
+    authorized: &Authorized<'_>,
     wanted: Representation,
     List { listed, warnings, memory }: List,
 ) -> Reply {
-    let mut response = encode(context, row, wanted, listed).await?;
+    let mut response = encode(context, authorized, wanted, listed).await?;
     reply::warn(&mut response, &warnings);
     Ok(match memory {
         Some(memory) => reply::holding(response, memory),
@@ -38,15 +39,26 @@ pub(super) async fn respond(
     })
 }
 
-async fn encode(context: &Context, row: &Resource, wanted: Representation, mut listed: Listed) -> Reply {
+async fn encode(
+    context: &Context,
+    authorized: &Authorized<'_>,
+    wanted: Representation,
+    mut listed: Listed,
+) -> Reply {
+    let row = authorized.row();
     if wanted.shape == Shape::Table {
         tables::sort_rows(row, &mut listed.items);
+    }
+    if wanted.shape != Shape::Object && authorized.audit().records_response() {
+        let form = Form::of_items(context, row, wanted)?;
+        let (head, items) = (head(row, &form, list_metadata(&listed)), listed.items.clone());
+        record(authorized.audit(), JsonFrames { head, form, items, next: 0, is_done: false });
     }
     if wanted.encoding == Encoding::Protobuf {
         return in_protobuf(row, wanted, listed).await;
     }
     let form = Form::of_items(context, row, wanted)?;
-    let head = head(row, &form, metadata(&listed));
+    let head = head(row, &form, list_metadata(&listed));
     match wanted.encoding {
         Encoding::Yaml => return in_yaml(&head, form, listed.items),
         Encoding::Cbor => return in_cbor(&head, form, listed.items),
@@ -61,15 +73,16 @@ async fn encode(context: &Context, row: &Resource, wanted: Representation, mut l
     Ok(reply::stream(reply::JSON, stream::iter(rest.map(Ok::<_, BoxError>))))
 }
 
-fn metadata(listed: &Listed) -> Value {
-    let mut metadata = json!({"resourceVersion": listed.revision.to_string()});
-    if !listed.continue_token.is_empty() {
-        metadata["continue"] = listed.continue_token.clone().into();
+/// Audits a Table or a metadata list in place of the full objects.
+fn record(audit: &audit::Objects, mut frames: JsonFrames) {
+    let mut json = Vec::new();
+    while let Some(frame) = frames.next_frame() {
+        json.extend_from_slice(&frame);
+        if json.len() > limits::AUDIT_EVENT_BYTES_MAX {
+            return audit.omit_response();
+        }
     }
-    if let Some(remaining) = listed.remaining.filter(|n| *n > 0) {
-        metadata["remainingItemCount"] = remaining.into();
-    }
-    metadata
+    audit.record_response(&json.into());
 }
 
 /// Returns the JSON that precedes the first item.
@@ -207,7 +220,7 @@ fn put_yaml(out: &mut Vec<u8>, json: &[u8]) -> Result<(), BoxError> {
 }
 
 async fn in_protobuf(row: &Resource, wanted: Representation, listed: Listed) -> Reply {
-    let metadata = metadata(&listed);
+    let metadata = list_metadata(&listed);
     let (encoder, encoding, api_version, kind) = match wanted.shape {
         Shape::PartialMetadata => {
             let api_version = format!("meta.k8s.io/{}", wanted.meta_version);
@@ -241,6 +254,8 @@ async fn in_protobuf(row: &Resource, wanted: Representation, listed: Listed) -> 
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt as _;
+
+    use serde_json::json;
 
     use super::*;
 

@@ -66,10 +66,16 @@ pub async fn dispatch(
         }
         "get" => {
             let json = authorized.get(context.query.get("resourceVersion").unwrap_or_default()).await?;
-            object::respond(context, row, wanted, 200, json)
+            object::respond(context, authorized, wanted, 200, json)
         }
         "list" => {
-            list::respond(context, row, wanted, authorized.list(&options::list(&context.query)?).await?).await
+            list::respond(
+                context,
+                authorized,
+                wanted,
+                authorized.list(&options::list(&context.query)?).await?,
+            )
+            .await
         }
         "watch" => watch::watch(handler, authorized, context, wanted, request).await,
         "deletecollection" => {

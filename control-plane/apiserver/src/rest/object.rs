@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     context::Context,
+    execute::Authorized,
     reply::{self, Reply, Response},
 };
 
@@ -61,7 +62,7 @@ impl TypeMeta {
 /// Builds the response for one object. Plain JSON is passed through without parsing.
 pub(super) fn respond(
     context: &Context,
-    row: &Resource,
+    authorized: &Authorized<'_>,
     wanted: Representation,
     code: u16,
     object: Bytes,
@@ -74,15 +75,18 @@ pub(super) fn respond(
         return write(code, wanted.encoding, &object);
     }
     let mut text = Vec::with_capacity(object.len());
-    match Form::new(context, row, wanted)? {
-        Form::Metadata(version) if wanted.encoding == Encoding::Protobuf => {
-            let body = protobuf::Encoder::partial(version).body(&object).map_err(Status::internal)?;
-            return Ok(reply::bytes(code, protobuf::MEDIA_TYPE, body));
-        }
+    let form = Form::new(context, authorized.row(), wanted)?;
+    match &form {
         Form::Table(rows) => {
             serde_json::to_writer(&mut text, &rows.table(&object, true)?).map_err(Status::internal)?;
         }
         form => form.put(&mut text, &object, jiff::Timestamp::now())?,
+    }
+    let text = Bytes::from(text);
+    authorized.audit().record_response(&text);
+    if let (Form::Metadata(version), Encoding::Protobuf) = (form, wanted.encoding) {
+        let body = protobuf::Encoder::partial(version).body(&object).map_err(Status::internal)?;
+        return Ok(reply::bytes(code, protobuf::MEDIA_TYPE, body));
     }
     write(code, wanted.encoding, &text)
 }

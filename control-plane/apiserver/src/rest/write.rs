@@ -55,7 +55,7 @@ pub async fn write(
         patched_uid(context, row, why)
     })?;
     context.warnings.lock().extend(written.warnings);
-    object::respond(context, row, wanted, written.code, written.json)
+    object::respond(context, authorized, wanted, written.code, written.json)
 }
 
 /// Rejects an update whose body has no name. Only gRPC clients may leave the name to the request's target.
@@ -102,7 +102,7 @@ pub async fn delete_collection(
     let collected = options.warnings.get_or_insert_default().clone();
     let deleted = authorized.delete_collection(&selection, body, options).await;
     if let Some(deleted) = deleted.inspect_err(|_| context.warnings.lock().append(&mut collected.lock()))? {
-        return list::respond(context, row, wanted, deleted).await;
+        return list::respond(context, authorized, wanted, deleted).await;
     }
     // The API also allows a `Status` instead of the deleted objects.
     let done = Status::success(&row.group_resource(), "", "");

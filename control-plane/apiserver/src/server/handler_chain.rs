@@ -337,7 +337,14 @@ impl HandlerChain {
             Route::Path { .. } if self.services.has(&what.path) && !request::is_open_to_all(what) => {
                 Box::pin(self.services.serve(&self.rest.inflight, context, request)).await?
             }
-            Route::Path { .. } => Box::pin(discovery::serve(&self.discovery, context)).await?,
+            Route::Path { audit, .. } => {
+                let response = Box::pin(discovery::serve(&self.discovery, context)).await?;
+                match audit.records_response() && matches!(what.path.split('/').nth(1), Some("api" | "apis"))
+                {
+                    true => Box::pin(audit.record_body(response)).await?,
+                    false => response,
+                }
+            }
         };
         let code = response.status();
         let stays_open =

@@ -253,3 +253,28 @@ async fn admission_policy_annotations_are_audited() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn an_event_has_the_response_that_was_sent() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, policy) = (dir.path().join("audit.log"), dir.path().join("policy"));
+    let rules = "omitStages: [RequestReceived], rules: [{level: RequestResponse}]";
+    std::fs::write(&policy, format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, {rules}}}")).unwrap();
+    let mut options = Options::default();
+    (options.audit.log_path, options.audit.policy_file) = (Some(path.clone()), Some(policy));
+    let (cluster, log) = (Cluster::start_with(options, Encryption::default()).await, Log { path, _dir: dir });
+    let table = "application/json;as=Table;g=meta.k8s.io;v=v1";
+    for (path, accept, field) in [
+        ("/api/v1/namespaces?limit=1", "application/json", "/metadata/continue"),
+        ("/api/v1/namespaces?limit=2", table, "/rows"),
+        ("/api/v1/namespaces/default?table", table, "/rows"),
+        ("/apis/apps/v1", "application/json", "/resources"),
+        ("/version", "application/json", "/none"),
+    ] {
+        let sent = cluster.admin().await.with("accept", accept).get(path).await.json();
+        log.wait_for(path, &[(COMPLETE, 200)]).await;
+        let event = log.read().into_iter().find(|event| event["requestURI"] == path).unwrap();
+        assert_eq!(event["responseObject"].pointer(field), sent.pointer(field), "{path}");
+        assert_eq!(event["annotations"]["authorization.k8s.io/decision"], "allow", "{path}");
+    }
+}
