@@ -34,20 +34,32 @@ struct Owners {
     ranges: Vec<IpNet>,
 }
 
-/// Records the requested addresses on the Node, or returns the reason for denial. Must not be called
-/// concurrently.
+/// The outcome of a request for automatic approval.
+pub(super) enum Decision {
+    Approve,
+    /// Another approver may know more, and a denial would be final.
+    Abstain,
+    Deny(String),
+}
+
+/// Decides on a request, and records approved addresses on the Node. Must not be called concurrently.
 pub(super) async fn claim(
     client: &Client,
     object: &CertificateSigningRequest,
     request: &SigningRequest,
     pod_ranges: &[IpNet],
-) -> Result<Option<String>, Error> {
+) -> Result<Decision, Error> {
     let name = identity::node_in(&request.subject.common_name).unwrap_or_default();
     let address =
         |name: &Name| if let Name::Address(address) = name { Some(address.to_canonical()) } else { None };
     let Some(requested) = request.names.iter().map(address).collect::<Option<Vec<IpAddr>>>() else {
-        return Ok(Some("only IP addresses are allowed".to_owned()));
+        return Ok(Decision::Deny("only IP addresses are allowed".to_owned()));
     };
+    let Some(own) = &client.all::<Node>().get_opt(name).await? else { return Ok(Decision::Abstain) };
+    let known = certified_addresses(&own.metadata);
+    if has_two_new_of_a_family(&requested, &known) {
+        return Ok(Decision::Abstain);
+    }
     let source = object.spec.extra.as_ref().and_then(|extra| parse(extra.get(SOURCE_ADDRESS)?.first()?));
     let leases = client.list_protected::<Lease>(&SERVERS, &format!("{SERVER_LEASE}=true")).await?;
     let services =
@@ -57,19 +69,21 @@ pub(super) async fn claim(
         nodes: client.all::<Node>().list().await?,
         ranges: services.filter_map(|range| range.parse().ok()).chain(pod_ranges.iter().copied()).collect(),
     };
-    let Some(own) = owners.nodes.iter().find(|node| refs::name(*node) == name) else {
-        return Ok(Some(format!("the cluster has no node {name}")));
-    };
     if let Some(why) = owners.denial_reason(own, &requested, source) {
-        return Ok(Some(why));
+        return Ok(Decision::Deny(why));
     }
-    let known = certified_addresses(&own.metadata);
     if requested.iter().any(|address| !known.contains(address)) {
         let all = requested.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
         let patch = json!({"metadata": {"uid": refs::uid(own), "annotations": {CERTIFIED_ADDRESSES: all}}});
         client.all::<Node>().merge(name, &patch).await?;
     }
-    Ok(None)
+    Ok(Decision::Approve)
+}
+
+fn has_two_new_of_a_family(requested: &[IpAddr], known: &[IpAddr]) -> bool {
+    let new = || requested.iter().filter(|address| !known.contains(address));
+    new().filter(|address| address.is_ipv4()).count() > 1
+        || new().filter(|address| address.is_ipv6()).count() > 1
 }
 
 impl Owners {
@@ -86,7 +100,6 @@ impl Owners {
                  {CERTIFIED_ADDRESSES}={address}`"
             )
         };
-        let mut new: Vec<IpAddr> = Vec::new();
         requested.iter().find_map(|address| {
             if !is_trusted && (address.is_loopback() || self.servers.contains(address)) {
                 return Some(format!(
@@ -107,10 +120,9 @@ impl Owners {
                 return Some(format!("{address} is the address of node {}; {}", refs::name(other), allow(address)));
             }
             let is_first = known.is_empty() && (own_reports.is_empty() || own_reports.contains(address));
-            if !(is_first || is_proven) || new.iter().any(|other| other.is_ipv4() == address.is_ipv4()) {
+            if !(is_first || is_proven) {
                 return Some(format!("{address} is not known as an address of node {name}; {}", allow(address)));
             }
-            new.push(*address);
             None
         })
     }
@@ -158,7 +170,6 @@ mod tests {
         };
         for (name, requested, source, expect) in [
             ("new", "10.0.0.50,fd00::50", "", ""),
-            ("new", "10.0.0.50,10.0.0.51", "", "not known as"),
             ("new", "::ffff:10.0.0.1", "", "address of a server"),
             ("new", "127.0.0.2", "127.0.0.2", "address of a server"),
             ("new", "0.0.0.0", "", "cannot be"),
@@ -177,6 +188,24 @@ mod tests {
             let addresses: Vec<IpAddr> = requested.split(',').filter_map(parse).collect();
             let why = owners.denial_reason(own, &addresses, parse(source)).unwrap_or_default();
             assert!(why.contains(expect) && why.is_empty() == expect.is_empty(), "{name} {requested}: {why}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_without_a_node_or_for_two_addresses_of_a_family_stays_pending() {
+        let client = Client::new(std::sync::Arc::new(client::fake::Objects::new()));
+        client.create(&node("new", &[], "")).await.unwrap();
+        for (name, requested, is_pending) in [
+            ("absent", "10.0.0.50", true),
+            ("new", "10.0.0.50,10.0.0.51", true),
+            ("new", "10.0.0.50,fd00::50", false),
+        ] {
+            let pem = super::super::tests::request(&identity::node_user(name), identity::NODES, &[]);
+            let mut request = SigningRequest::read(pem.as_bytes()).unwrap();
+            request.names = requested.split(',').filter_map(parse).map(Name::Address).collect();
+            let decision =
+                claim(&client, &CertificateSigningRequest::default(), &request, &[]).await.unwrap();
+            assert_eq!(matches!(decision, Decision::Abstain), is_pending, "{name} {requested}");
         }
     }
 }

@@ -29,11 +29,11 @@ use k8s_openapi::{
 };
 use x509_parser::parse_x509_certificate;
 
-use self::rules::Step;
 pub(crate) use self::sign::Authority;
 pub use self::sign::Error as AuthorityError;
 #[cfg(test)]
 pub(crate) use self::sign::tests;
+use self::{addresses::Decision, rules::Step};
 use crate::{Options, catalog::READ};
 
 /// The role of a CSR controller.
@@ -181,15 +181,20 @@ impl Controller {
                 SubjectAccessReview { spec: may_create(object, right), ..SubjectAccessReview::default() };
             let response = self.client.create(&review).await?;
             if response.status.is_some_and(|status| status.allowed) {
-                let denial_reason = if object.spec.signer_name == rules::NODE_SERVER {
+                let decision = if object.spec.signer_name == rules::NODE_SERVER {
                     let _turn = self.claiming.acquire().await;
                     addresses::claim(&self.client, object, request, &self.pod_ranges).await?
                 } else {
-                    nodes::denial_reason(&self.client, object, request).await?
+                    nodes::denial_reason(&self.client, object, request)
+                        .await?
+                        .map_or(Decision::Approve, Decision::Deny)
                 };
-                let decided = match denial_reason {
-                    None => with_condition(object, "Approved", "AutoApproved", (*reason).to_owned()),
-                    Some(why) => with_condition(object, "Denied", "AutoDenied", why),
+                let decided = match decision {
+                    Decision::Abstain => break,
+                    Decision::Approve => {
+                        with_condition(object, "Approved", "AutoApproved", (*reason).to_owned())
+                    }
+                    Decision::Deny(why) => with_condition(object, "Denied", "AutoDenied", why),
                 };
                 return self.client.replace(&decided, "approval").await.map(|_| After::Change);
             }

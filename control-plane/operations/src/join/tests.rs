@@ -139,7 +139,7 @@ async fn a_node_renews_its_certificates_and_cannot_rejoin_after_leaving() {
     assert!(certificates().iter().zip(&before).all(|(new, old)| new != old));
     client.all::<Node>().get("n1").await.unwrap();
 
-    // Without a Node object, renewal of the serving certificate fails until the agent registers again.
+    // Without a Node object, renewal of the serving certificate waits until the agent registers again.
     let admin = Client::new(Arc::new(cluster.server.objects()));
     let mut again = Node::default();
     again.metadata.name = Some("n1".to_owned());
@@ -148,11 +148,20 @@ async fn a_node_renews_its_certificates_and_cannot_rejoin_after_leaving() {
     again.metadata.annotations = Some(annotations);
     admin.all::<Node>().delete("n1").await.unwrap();
     let before = certificates();
-    assert_error_contains(maintenance.renew(after(250)).await, "the cluster has no node n1");
-    let [of_client, of_server] = certificates();
-    assert!(of_client != before[0] && of_server == before[1]);
-    client.create(&again).await.unwrap();
-    maintenance.renew(after(250)).await.unwrap();
+    let register = async {
+        let is_waiting = |request: &CertificateSigningRequest| {
+            request.spec.signer_name == "kubernetes.io/kubelet-serving"
+                && request.status.as_ref().is_none_or(|status| status.conditions.is_none())
+        };
+        let mut poll = tokio::time::interval(std::time::Duration::from_millis(20));
+        while !admin.all().list().await.unwrap().iter().any(is_waiting) {
+            poll.tick().await;
+        }
+        let [of_client, of_server] = certificates();
+        assert!(of_client != before[0] && of_server == before[1]);
+        client.create(&again).await.unwrap();
+    };
+    tokio::join!(maintenance.renew(after(250)), register).0.unwrap();
 
     node::delete_node(&options).await.unwrap();
     let before = certificates();
