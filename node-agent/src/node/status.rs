@@ -127,6 +127,14 @@ const DECLARED_FEATURES: [&str; 3] = [
     "RestartAllContainersOnContainerExits",
 ];
 
+/// Returns the features to declare, sorted. Streams go to the runtime unchanged, and only the built-in one is
+/// known to accept all of kubectl's WebSocket protocols. For others, kube-apiserver must translate them to SPDY.
+fn declared_features(inputs: &Inputs) -> Vec<String> {
+    let websockets =
+        (inputs.runtime.version.runtime_name == "kontiki").then_some("ExtendWebSocketsToKubelet");
+    websockets.into_iter().chain(DECLARED_FEATURES).map(str::to_owned).collect()
+}
+
 /// Computes the status. Unchanged conditions keep their transition time.
 pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
     let mut capacity = capacity(options, &inputs.facts);
@@ -149,7 +157,7 @@ pub fn of(options: &Options, inputs: &Inputs, last: &NodeStatus) -> NodeStatus {
         daemon_endpoints: (inputs.port > 0).then(|| NodeDaemonEndpoints {
             kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(inputs.port) }),
         }),
-        declared_features: Some(DECLARED_FEATURES.map(str::to_owned).into()),
+        declared_features: Some(declared_features(inputs)),
         node_info: Some(node_info(options, inputs)),
         images: Some(images(&inputs.runtime.images, options.status_images_max)),
         runtime_handlers: runtime_handlers(&inputs.runtime.handlers),
@@ -417,6 +425,18 @@ mod tests {
         let mut down = inputs(true);
         down.runtime.status = Some(Err(tonic::Status::unavailable("gone").into()));
         assert!(!ready(&down));
+    }
+
+    #[test]
+    fn only_the_built_in_runtime_declares_websocket_streams() {
+        for (runtime, expect) in [("kontiki", true), ("containerd", false)] {
+            let mut inputs = inputs(true);
+            inputs.runtime.version.runtime_name = runtime.into();
+            let features =
+                of(&Options::default(), &inputs, &NodeStatus::default()).declared_features.unwrap();
+            assert!(features.is_sorted());
+            assert_eq!(features.iter().any(|name| name == "ExtendWebSocketsToKubelet"), expect);
+        }
     }
 
     #[test]
