@@ -118,20 +118,25 @@ async fn renew(shared: &Shared, is_owned: bool, unreachable: Option<String>) -> 
         patch["metadata"]["annotations"] = json!(annotations);
     }
     // The first renewals may come before the Node is registered.
-    let owner = if is_owned { None } else { owner(shared).await };
-    if let Some(owner) = &owner {
+    let known = if is_owned { None } else { owner(shared).await.ok() };
+    if let Some(owner) = &known {
         patch["metadata"]["ownerReferences"] = json!([owner]);
     }
     match shared.client.namespaced::<Lease>(NAMESPACE).merge(name, &patch).await {
         Err(error) if error.is_not_found() => {}
         other => return other,
     }
+    // A Lease without an owner would never be collected if the Node does not appear.
+    let owner = match known {
+        Some(owner) => owner,
+        None => owner(shared).await?,
+    };
     let lease = Lease {
         metadata: ObjectMeta {
             name: Some(name.clone()),
             namespace: Some(NAMESPACE.into()),
             annotations,
-            owner_references: owner.map(|o| vec![o]),
+            owner_references: Some(vec![owner]),
             ..ObjectMeta::default()
         },
         spec: Some(spec),
@@ -139,10 +144,10 @@ async fn renew(shared: &Shared, is_owned: bool, unreachable: Option<String>) -> 
     shared.client.create(&lease).await
 }
 
-async fn owner(shared: &Shared) -> Option<OwnerReference> {
+async fn owner(shared: &Shared) -> Result<OwnerReference, client::Error> {
     let name = &shared.options.node_name;
-    let uid = shared.client.all::<Node>().get(name).await.ok()?.metadata.uid?;
-    Some(super::owner_reference(name, &uid))
+    let node = shared.client.all::<Node>().get(name).await?;
+    Ok(super::owner_reference(name, client::refs::uid(&node)))
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use serde_json::{Value, json};
 
 use super::{
+    Node,
     plan::{NOW, pod, ready},
     rules::{observe, pod_of},
 };
@@ -162,4 +163,23 @@ fn resize_conditions_keep_their_generations_and_end_with_the_pod() {
     assert!(pending["lastTransitionTime"] != earlier && pending["lastProbeTime"].is_string(), "{pending}");
     let status = generate(&pod, &observe(&pod, true, "a=0"), &memory, &status);
     assert_eq!(condition(&status, "PodResizePending"), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_lease_is_created_only_once_the_node_can_own_it() {
+    use k8s_openapi::api::{coordination::v1::Lease, core::v1};
+
+    let mut node = Node::start().await;
+    let named = |name: &str| json!({"metadata": {"name": name}});
+    let namespace = serde_json::from_value(named(crate::node::lease::NAMESPACE)).unwrap();
+    node.client.create::<v1::Namespace>(&namespace).await.unwrap();
+    let shared = node.start_agent();
+    let leases_after_a_minute = async || {
+        let heartbeat = crate::node::lease::run(shared.clone(), None, Default::default());
+        tokio::time::timeout(std::time::Duration::from_secs(60), heartbeat).await.unwrap_err();
+        node.client.all::<Lease>().list().await.unwrap()
+    };
+    assert_eq!(leases_after_a_minute().await, []);
+    node.client.create::<v1::Node>(&serde_json::from_value(named("n1")).unwrap()).await.unwrap();
+    assert!(leases_after_a_minute().await[0].metadata.owner_references.is_some());
 }
