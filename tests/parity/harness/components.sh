@@ -201,7 +201,7 @@ controller_pair() {
 	local controllers=deployment,replicaset,replicationcontroller,daemonset,statefulset,job,cronjob,disruption
 	controllers+=,endpointslice,endpointslicemirroring,garbagecollector,resourcequota,ttl,clusterrole-aggregation
 	controllers+=,serviceaccount,serviceaccount-token,root-ca-cert-publisher,resource-claim-controller
-	controllers+=,persistentvolume-binder,ephemeral-volume,pvc-protection,pv-protection
+	controllers+=,persistentvolume-binder,ephemeral-volume,pvc-protection,pv-protection,ttl-after-finished
 	local common=(--token-auth-file /run/tokens --audit-log-path /dev/null --backup-interval 0
 		--disable 'ingress,servicelb,local-storage,dns,history,monitoring,console')
 	echo token,test,test,system:masters >/run/tokens
@@ -209,10 +209,10 @@ controller_pair() {
 	daemon reference "$KONTIKI" server --data-dir /var/lib/cluster --listen 127.0.0.1:6001 --no-plugins "${common[@]}"
 	started reference curl --silent --fail --insecure https://127.0.0.1:6001/readyz
 	API=https://127.0.0.1:6001 user /run/admin /O=system:masters/CN=admin
-	# Our EndpointSlice and Job controllers include the two additional ones. Client-side throttling would make a
-	# busy controller look idle.
+	# Our EndpointSlice controller includes `endpoint`. Client-side throttling would make a busy controller look
+	# idle.
 	GOGC=400 daemon kube-controller-manager kube-controller-manager --kubeconfig $KUBECONFIG --secure-port 0 --leader-elect=false \
-		--controllers $controllers,endpoint,ttl-after-finished --kube-api-qps 10000 --kube-api-burst 10000 \
+		--controllers $controllers,endpoint --kube-api-qps 10000 --kube-api-burst 10000 \
 		--feature-gates $GATES --pvclaimbinder-sync-period 3s --flex-volume-plugin-dir /run/volume-plugins \
 		--root-ca-file $PKI/ca.crt --service-account-private-key-file $PKI/sa.key
 	daemon ours "$KONTIKI" server --data-dir /var/lib/ours --listen 127.0.0.1:6002 --controllers $controllers "${common[@]}"
