@@ -94,7 +94,7 @@ impl Claims {
             let mut backoff = WRITE_RETRY.backoff();
             written.push(loop {
                 match self.write(key, decision).await {
-                    // A new pod changes the `Unused` condition of its claims, so the cache is often just behind.
+                    // A new pod changes the `Unused` condition of its claims, so the cached claim is often stale.
                     Err(error) if error.is_conflict() && backoff.failures() + 1 < WRITE_TRIES_MAX => {
                         backoff.wait().await
                     }

@@ -59,8 +59,8 @@ pub(crate) struct Work {
     /// The UIDs of the pods that extenders rejected in their last cycle. An extender may depend on anything,
     /// so every change requeues these pods.
     rejected_by_extenders: HashSet<String>,
-    /// The reasons of each pod whose last cycle had only node-local rejections, by
-    /// UID. Only a change of a node or its pods can help such a pod, and only on that node.
+    /// The rejection reasons of each pod that only node-local filters rejected in its last cycle, by UID.
+    /// Only a change to a node or its pods can help such a pod, and only on that node.
     rejected_locally: HashMap<String, Vec<String>>,
     /// The latest state of each pending pod, by UID.
     waiting: HashMap<String, Pod>,

@@ -11,8 +11,8 @@
 //!
 //! A replica that has data or is down never reports an unused directory, so a single surviving disk prevents
 //! the creation of a second cluster (invariant D2). Only the process listening at a member's URL can replace
-//! that member. Every cluster that is created or restored gets a random ID, so a disk from an earlier cluster
-//! with the same peers is a stranger to it.
+//! that member. Every cluster that is created or restored gets a random ID, so it rejects a disk from an
+//! earlier cluster with the same peers.
 
 mod channel;
 mod formation;

@@ -89,7 +89,7 @@ impl Survey {
         None
     }
 
-    /// Rotates the nodes that need a pod to another start after each failure. Creation stops at the first
+    /// Rotates the list of nodes that need a pod after each failure. Creation stops at the first
     /// rejection, so a fixed order would starve the nodes after one whose pod is always rejected.
     pub(super) fn rotate(&self, nodes: &mut [String]) {
         // A prime above any number of nodes, so that every position gets its turn.

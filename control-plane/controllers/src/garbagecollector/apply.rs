@@ -38,7 +38,7 @@ impl Controller {
         for owner in meta.owner_references.iter().flatten() {
             let cached = self.cached_state(meta, owner);
             let state = if cached.is_some() { cached } else { self.live_state(meta, owner).await? };
-            // No cache may ever report the deletion of an owner that only the API has.
+            // If the owner is not cached, its deletion may never trigger a reconcile, so poll it.
             needs_recheck |= cached.is_none() && state != Some(plan::Owner::Absent);
             if state == Some(plan::Owner::Absent) || item.key.namespace.is_empty() {
                 self.report_elsewhere(item, meta, owner);

@@ -47,7 +47,7 @@ impl Controller {
 
     /// Deletes surplus pods or creates missing ones. Returns the number created.
     async fn scale(&self, key: &ObjectKey, job: &Job, plan: &Plan) -> Result<usize, Error> {
-        // A released pod is no longer counted, so it must go even if another cannot be released.
+        // A released pod is no longer counted, so it must be deleted even if another cannot be released.
         let (released, outcome) = self.release_each(key, &plan.surplus).await;
         self.control.delete(job, &released).await?;
         outcome?;
