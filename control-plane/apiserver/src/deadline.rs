@@ -37,7 +37,7 @@ pub fn after_queue(what: &Attributes, deadline: Instant) -> Instant {
     if is_write { deadline.min(Instant::now() + limits::WRITE_TIMEOUT) } else { deadline }
 }
 
-/// Returns the time that a request has. A long-running one cannot shorten it.
+/// Returns a request's timeout. The `timeout` parameter of a long-running request is ignored.
 pub fn allotted(what: &Attributes, query: Option<&Query>) -> Result<Duration, Status> {
     request_timeout(query.filter(|_| !what.is_long_running()).and_then(|query| query.get("timeout")))
 }

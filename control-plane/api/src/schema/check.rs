@@ -220,7 +220,7 @@ impl Walk<'_> {
             && self.table.field(ty, "metadata").is_some_and(|field| self.table.get(field.ty).is_native())
     }
 
-    /// Keeps the metadata fields that decode on their own. As upstream, metadata that is no object stays.
+    /// Keeps the metadata fields that decode on their own. As upstream, non-object metadata is kept.
     fn drop_malformed(&mut self, ty: TypeId, metadata: &mut Value, place: &FieldLocation<'_>) {
         let Value::Object(fields) = metadata else { return };
         for field in std::mem::take(fields) {

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{Aggregator, Backend, availability::own_identity, extension_server, proxy};
 use crate::{limits, reply::JSON};
 
-/// Fetches a document on which the checks or the documents of other servers wait.
+/// Fetches a document with a short timeout, so that one slow server does not delay the others.
 async fn fetch(aggregator: &Aggregator, backend: &Backend, path: &str) -> Result<Bytes, String> {
     fetch_within(aggregator, backend, path, limits::AVAILABILITY_TIMEOUT).await
 }

@@ -21,8 +21,8 @@ pub use self::{headers::parse_headers, metrics::Metrics, mode::Mode};
 use super::{Authorizer, Decision, forbidden};
 use crate::{authn::Identity, limits, request::Attributes, webhook::lru::LruCache};
 
-/// The prefix of the paths that kube-apiserver lacks. Their handlers read and write resources as the
-/// impersonated user, which a constrained permission for a path must not allow (invariant C13).
+/// The prefix of Kontiki's own paths. Their handlers read and write resources as the impersonated user,
+/// which a constrained permission for a path must not allow (invariant C13).
 const OWN_PATHS: &str = "/kontiki/";
 
 /// Authorizes impersonation.
