@@ -17,6 +17,8 @@ pub(super) const TRUNCATED: &str = "audit.k8s.io/truncated";
 /// Upstream's annotations for the authorization decision and its reason.
 const DECISION: &str = "authorization.k8s.io/decision";
 const REASON: &str = "authorization.k8s.io/reason";
+/// The prefix of the annotations that hold a webhook's patch, whose size admission does not limit.
+const PATCH_PREFIX: &str = "patch.webhook.admission.k8s.io/";
 
 /// An audit event.
 #[derive(Clone, Debug, Serialize)]
@@ -224,13 +226,15 @@ impl Event {
         );
     }
 
-    /// Serializes the event as one line, without a trailing newline. Oversized objects are omitted.
+    /// Serializes the event as one line, without a trailing newline. An oversized event omits its objects and
+    /// patches.
     pub fn line(mut self) -> Bytes {
         let mut text =
             serde_json::to_string(&self).expect("strings, numbers and JSON values always serialize");
         if text.len() > limits::AUDIT_EVENT_BYTES_MAX {
             (self.request_object, self.response_object) = (None, None);
             self.response_status.iter_mut().for_each(|status| status.details = None);
+            self.annotations.retain(|key, _| !key.starts_with(PATCH_PREFIX));
             self.annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
             text = serde_json::to_string(&self).expect("strings and numbers always serialize");
         }
@@ -281,5 +285,13 @@ mod tests {
         event.request_object = Some("x".repeat(limits::AUDIT_EVENT_BYTES_MAX).into());
         let read: Value = serde_json::from_slice(&event.line()).unwrap();
         assert_eq!((&read["annotations"][TRUNCATED], read.get("requestObject")), (&"true".into(), None));
+    }
+
+    #[test]
+    fn patches_that_are_too_large_are_left_out() {
+        let mut event = Event::new(Level::Request, "1".into(), String::new());
+        let patch = "x".repeat(limits::AUDIT_EVENT_BYTES_MAX);
+        event.annotations.insert(format!("{PATCH_PREFIX}round_0_index_0"), patch);
+        assert!(event.line().len() < limits::AUDIT_EVENT_BYTES_MAX);
     }
 }
