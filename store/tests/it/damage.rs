@@ -295,6 +295,26 @@ async fn a_member_with_a_damaged_or_lost_checkpoint_is_refused_and_can_be_replac
     cluster.agree().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn initial_members_that_lost_their_directories_do_not_form_a_cluster() {
+    let mut cluster = Cluster::start().await;
+    let (survivor, wiped) = (cluster.handle("a"), ["b", "c"]);
+    for name in wiped {
+        let id = cluster.handle(name).member_id();
+        wait_for("the members to meet", || survivor.raft().has_met(id).then_some(())).await;
+    }
+    for name in wiped {
+        cluster.stop(name).await;
+        std::fs::remove_dir_all(&cluster.options[name].data_dir).unwrap();
+    }
+    for name in wiped {
+        // Without listeners, the survivor cannot tell the member of its loss.
+        let started = Server::start_on(cluster.options[name].clone(), store::Listeners::default()).await;
+        let refused = started.unwrap_err().to_string();
+        assert!(refused.contains("came back without the data it had"), "{refused}");
+    }
+}
+
 /// Starts a corrupted member and waits until its replacement is a voter.
 async fn begins_anew(cluster: &mut Cluster, name: &str, options: &Options, old: MemberId) -> MemberId {
     let server = retry(|| Server::start(options.clone())).await;

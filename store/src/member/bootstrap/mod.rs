@@ -7,7 +7,8 @@
 //! | none | existing | requests the ID registered for its peer URL |
 //!
 //! A member with the state `new` whose peers run a different cluster joins it if it was added there, and
-//! otherwise fails. It could never reach a quorum of its own.
+//! otherwise fails. It could never reach a quorum of its own. An initial member without data also fails if a
+//! peer knows that it has run before.
 
 pub mod replace_damaged;
 
@@ -21,6 +22,7 @@ use raft::{Dial, Member, MemberId, Node, PeerTls};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use self::replace_damaged::past_role;
 use super::{Dependencies, Handle, Peers, Sizes};
 use crate::Error;
 use crate::data_dir::{self, Identity, identity, set_aside};
@@ -39,7 +41,9 @@ pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Ide
     if options.in_memory {
         options.validate_founding()?;
         return match options.cluster_state {
-            ClusterState::New if is_new && options.replace_damaged => first_identity(peers).await,
+            ClusterState::New if is_new && options.replace_damaged => {
+                first_identity(peers, &survey(peers).await).await
+            }
             ClusterState::New => Ok(founder(options)),
             ClusterState::Existing => join(peers).await,
         };
@@ -49,7 +53,15 @@ pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Ide
     let Some(record) = identity::read(directory).map_err(|error| refuse(error.to_string()))? else {
         options.validate_founding()?;
         let new = match options.cluster_state {
-            ClusterState::New => first_identity(peers).await?,
+            ClusterState::New => {
+                let views = survey(peers).await;
+                let new = first_identity(peers, &views).await?;
+                if is_new && is_founder(options, &new) && !directory.join(data_dir::RAFT).join("log").exists()
+                {
+                    check_never_ran(peers, &views, new).await?;
+                }
+                new
+            }
             ClusterState::Existing => join(peers).await?,
         };
         identity::write(directory, new, &options.cluster_token).map_err(|error| refuse(error.to_string()))?;
@@ -135,16 +147,26 @@ async fn view<'a>(peers: Peers<'_>, url: &'a str, linearizable: bool) -> Option<
 }
 
 /// Determines the identity of a member without data whose cluster state is `new`.
-async fn first_identity(peers: Peers<'_>) -> Result<Identity, Error> {
-    let (options, views) = (peers.options, survey(peers).await);
-    let Some(other) = other_cluster(peers, &views).await else {
-        return Ok(registered_identity(options, &views).unwrap_or_else(|| founder(options)));
+async fn first_identity(peers: Peers<'_>, views: &[View<'_>]) -> Result<Identity, Error> {
+    let options = peers.options;
+    let Some(other) = other_cluster(peers, views).await else {
+        return Ok(registered_identity(options, views).unwrap_or_else(|| founder(options)));
     };
     // A member has no name until it starts.
     match own_entry(options, &other.members).filter(|member| member.name.is_empty()) {
         Some(added) => Ok(Identity { id: MemberId(added.id), cluster_id: other.cluster_id }),
         None => Err(cannot_bootstrap(&other)),
     }
+}
+
+/// Fails if a peer knows that the initial member `own`, which has no data, has run before. Raft detects this
+/// only when that peer calls, and until then a majority of such members could serve an empty store.
+async fn check_never_ran(peers: Peers<'_>, views: &[View<'_>], own: Identity) -> Result<(), Error> {
+    let asked = views.iter().map(|view| timeout(CLUSTER_PROBE_TIMEOUT, past_role(peers, view.url, own)));
+    if join_all(asked).await.into_iter().flatten().all(|role| role.is_none()) {
+        return Ok(());
+    }
+    Err(Error::Damaged { detail: format!("member {} came back without the data it had", own.id) })
 }
 
 /// Returns the cluster that the peers run with a quorum, unless one of them shares this member's initial

@@ -56,7 +56,7 @@ pub async fn replace_restarted(
 }
 
 /// Returns whether `own` is a voter, if the peer at `url` knows that it has run.
-async fn past_role(peers: Peers<'_>, url: &str, own: Identity) -> Option<bool> {
+pub(super) async fn past_role(peers: Peers<'_>, url: &str, own: Identity) -> Option<bool> {
     let mut peer = peers.members_client(url, CLUSTER_PROBE_TIMEOUT).ok()?;
     let response = peer.level(LevelRequest { cluster_id: own.cluster_id }).await.ok()?;
     response.metadata().get_all(MET).iter().find(|met| **met == own.id.0.to_string())?;
