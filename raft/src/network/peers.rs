@@ -1,15 +1,16 @@
 //! Outbound peer connections. Each peer has one per traffic class, which is opened lazily and kept open.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::error::Error as StdError;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::raft::ForwardRequest;
 use proto::raft::peer_client::PeerClient;
 use tls_verifier::{Roots, Trust};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity as TlsIdentity};
 use tonic::{Code, Request, Status};
@@ -88,6 +89,8 @@ struct Shared {
     connect_timeout: Duration,
     metrics: Metrics,
     known: Mutex<Connections>,
+    /// Notified when a peer gets a new URL.
+    url_changed: Notify,
 }
 
 #[derive(Default)]
@@ -99,7 +102,15 @@ struct Connections {
 
 struct Peer {
     url: String,
+    /// The member's registered URL, if it differs from `url` and the member has not responded there yet.
+    next_url: Option<String>,
     channels: [Option<Channel>; LANES],
+}
+
+impl Peer {
+    fn new(url: &str) -> Self {
+        Self { url: url.to_owned(), next_url: None, channels: Default::default() }
+    }
 }
 
 impl Connections {
@@ -134,6 +145,7 @@ impl Peers {
                 connect_timeout,
                 metrics,
                 known: Mutex::default(),
+                url_changed: Notify::new(),
             }),
         }
     }
@@ -144,15 +156,47 @@ impl Peers {
         self.with_tls(endpoint).map(drop).map_err(|error| Error::Tls { detail: full(&error) })
     }
 
-    /// Records a member's URL, dropping its connections if the URL has changed.
+    /// Records a member's URL. The previous URL stays in use until the member responds at the new one.
+    /// Otherwise, a wrong URL could cost the quorum that is needed to correct it.
     pub(crate) fn set_url(&self, id: MemberId, url: &str) {
         let mut known = self.shared.known.lock();
-        let peer = known
-            .peers
-            .entry(id)
-            .or_insert_with(|| Peer { url: url.to_owned(), channels: Default::default() });
-        if peer.url != url {
-            *peer = Peer { url: url.to_owned(), channels: Default::default() };
+        let peer = known.peers.entry(id).or_insert_with(|| Peer::new(url));
+        peer.next_url = (peer.url != url).then(|| url.to_owned());
+        if peer.next_url.is_some() {
+            self.shared.url_changed.notify_one();
+        }
+    }
+
+    /// Switches each member to its new URL once it responds there. Runs until aborted.
+    pub(crate) async fn follow_moves(self) {
+        loop {
+            self.shared.url_changed.notified().await;
+            let mut backoff = limits::PEER_RETRY.backoff();
+            while let Some(moves) = self.pending_moves() {
+                join_all(moves.iter().map(|(id, url)| self.try_move(*id, url))).await;
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+
+    /// Returns the new URLs that are not in use yet, if there are any.
+    fn pending_moves(&self) -> Option<BTreeMap<MemberId, String>> {
+        let known = self.shared.known.lock();
+        let moves: BTreeMap<_, _> =
+            known.peers.iter().filter_map(|(id, peer)| Some((*id, peer.next_url.clone()?))).collect();
+        (!moves.is_empty()).then_some(moves)
+    }
+
+    async fn try_move(&self, id: MemberId, url: &str) {
+        let Ok(channel) = self.connect(url, Lane::Forward) else { return };
+        // Allow as much time as a call gets, and a TLS handshake.
+        let within = self.first_response_timeout() + limits::HANDSHAKE_TIMEOUT;
+        let probe = tokio::time::timeout(within, self.probe_with(PeerClient::new(channel), id));
+        if matches!(probe.await, Ok(Ok(_)))
+            && let Some(peer) = self.shared.known.lock().peers.get_mut(&id)
+            && peer.next_url.as_deref() == Some(url)
+        {
+            *peer = Peer::new(url);
         }
     }
 
@@ -203,8 +247,16 @@ impl Peers {
 
     /// Forwards an empty batch, to which any member responds. Returns the leader that the member suspects.
     pub(crate) async fn probe(&self, id: MemberId) -> Result<Option<MemberId>, CallError> {
+        self.probe_with(self.client(id, Lane::Forward)?, id).await
+    }
+
+    async fn probe_with(
+        &self,
+        mut client: PeerClient<Channel>,
+        id: MemberId,
+    ) -> Result<Option<MemberId>, CallError> {
         let empty = ForwardRequest { cluster_id: self.identity().cluster, payloads: Vec::new() };
-        let mut response = self.client(id, Lane::Forward)?.forward(self.request(id, empty)).await?;
+        let mut response = client.forward(self.request(id, empty)).await?;
         // Read the end of the stream, because dropping it earlier would reset it.
         response.get_mut().message().await?;
         Ok(suspicion::reported_suspect(response.metadata()))

@@ -185,6 +185,7 @@ impl Node {
                 / limits::PROBES_PER_ELECTION_TIMEOUT,
         };
         tasks.spawn(probe.run(handle.leadership()));
+        tasks.spawn(peers.clone().follow_moves());
         tasks.spawn(leadership::follow(Arc::clone(&group), peers, leadership_sender, metrics.clone()));
         let retention = Retention {
             entries: options.log_keep_entries,

@@ -302,6 +302,21 @@ async fn a_member_that_moved_does_not_put_its_old_address_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unreachable_peer_urls_do_not_cost_the_quorum() {
+    let cluster = Cluster::on_simulated_disk().await;
+    let a = cluster.handle("a");
+    for (port, name) in (1..).zip(NAMES) {
+        let id = cluster.handle(name).member_id();
+        retry(|| a.members().update(id, format!("http://127.0.0.1:{port}"))).await;
+    }
+    // A new leader has no open streams to rely on.
+    let next = cluster.handle(&cluster.follower(&cluster.leader().await)).member_id();
+    retry(|| a.raft().transfer_leadership(next)).await;
+    put_with_retries(&a, "k", "1").await;
+    cluster.agree().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_required_for_quorum_is_not_removed() {
     let mut cluster = Cluster::on_simulated_disk().await;
     put_with_retries(&cluster.handle("a"), "k", "1").await;
