@@ -5,7 +5,7 @@ use std::pin::pin;
 
 use raft::Work;
 use store_client::{Error, Outage};
-use tokio::sync::mpsc;
+use tokio::sync::mpsc::{self, error::SendTimeoutError};
 use tokio::task::JoinHandle;
 
 use super::{Handle, raft_error};
@@ -95,19 +95,50 @@ impl Handle {
         sender: &mpsc::Sender<Result<T, Error>>,
         piece: Result<T, Error>,
     ) -> ControlFlow<()> {
-        let runtime = tokio::runtime::Handle::current();
-        match runtime.block_on(self.until_stopped(sender.send_timeout(piece, STREAM_SEND_TIMEOUT))) {
-            Ok(Ok(())) => ControlFlow::Continue(()),
-            Ok(Err(_unread)) => ControlFlow::Break(()),
-            Err(stopped) => {
-                // End the stream with an error, so that the client does not mistake the partial response for
-                // a complete one.
-                let sender = sender.clone();
-                tasks::detach_on(&runtime, "end of stream", async move {
-                    sender.send_timeout(Err(stopped), STREAM_SEND_TIMEOUT).await.is_ok()
-                });
-                ControlFlow::Break(())
+        tokio::runtime::Handle::current().block_on(send_or_fail(sender, piece, self.stopped()))
+    }
+}
+
+/// Sends a chunk, or else ends the stream with an error, so that the client does not mistake the partial
+/// response for a complete one.
+async fn send_or_fail<T: Send + 'static>(
+    sender: &mpsc::Sender<Result<T, Error>>,
+    piece: Result<T, Error>,
+    stopped: impl Future<Output = ()>,
+) -> ControlFlow<()> {
+    let error = tokio::select! {
+        biased;
+        () = stopped => Error::Outage(Outage::Stopped),
+        sent = sender.send_timeout(piece, STREAM_SEND_TIMEOUT) => match sent {
+            Ok(()) => return ControlFlow::Continue(()),
+            Err(SendTimeoutError::Closed(_)) => return ControlFlow::Break(()),
+            Err(SendTimeoutError::Timeout(Err(error))) => error,
+            Err(SendTimeoutError::Timeout(Ok(_))) => {
+                Error::Unavailable(format!("the response was not read for {STREAM_SEND_TIMEOUT:?}"))
             }
-        }
+        },
+    };
+    // This wait needs no timeout, because it holds only the error and ends when the receiver is dropped.
+    let sender = sender.clone();
+    tasks::detach("end of stream", async move { drop(sender.send(Err(error)).await) });
+    ControlFlow::Break(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_that_was_cut_short_ends_with_an_error_however_late_it_is_read() {
+        let (sender, mut receiver) = mpsc::channel(1);
+        assert!(send_or_fail(&sender, Ok(1), pending()).await.is_continue());
+        assert!(send_or_fail(&sender, Ok(2), pending()).await.is_break());
+        drop(sender);
+        tokio::time::sleep(STREAM_SEND_TIMEOUT * 10).await;
+        assert!(matches!(receiver.recv().await, Some(Ok(1))));
+        assert!(matches!(receiver.recv().await, Some(Err(Error::Unavailable(_)))));
+        assert!(receiver.recv().await.is_none());
     }
 }

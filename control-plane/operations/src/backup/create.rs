@@ -89,8 +89,8 @@ impl Job {
         let mut pieces = self.store.maintenance().image_without_catching_up().map_err(Error::Store)?;
         let mut next = || match pieces.blocking_recv() {
             _ if self.stop.is_cancelled() => Err(Error::Stopping),
+            Some(Err(store_client::Error::Unavailable(_))) | None => Err(Error::TooSlow),
             Some(piece) => piece.map_err(Error::Store),
-            None => Err(Error::TooSlow),
         };
         let (mut piece, mut left) = next()?;
         // Check that the keys did not change while the snapshot was taken. Otherwise, it could contain
