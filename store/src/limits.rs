@@ -144,6 +144,10 @@ pub const LEASES_PAUSE: Duration = Duration::from_millis(20);
 /// Maximum number of renewed leases rescheduled before the lease table's lock is released.
 pub const LEASES_RESCHEDULED_MAX: usize = 1000;
 
+/// An election leaves each lease at least this long, or its full TTL if that is shorter. It covers the part of
+/// an outage that a member does not notice, and a client's reconnection backoff.
+pub const LEASE_RESTART_MAX: Duration = Duration::from_secs(60);
+
 /// Maximum number of lease renewals batched into one command.
 pub const LEASE_RENEWALS_PER_COMMAND_MAX: usize = 1000;
 

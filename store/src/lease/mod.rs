@@ -3,7 +3,7 @@
 //! Leases and their attached keys are replicated state in [`mvcc`](crate::mvcc). Deadlines are local: each
 //! member starts the TTL when it applies the grant or the last renewal. The leader proposes the expiration of
 //! overdue leases. That command carries the leader's term and the last renewal that it saw, and has no effect
-//! if leadership has changed or the lease was renewed. A new leader resets every lease to its full TTL.
+//! if leadership has changed or the lease was renewed. An election [extends](Deadlines::extend_all) every lease.
 //!
 //! Callers pass in the time. This module must not read a clock.
 
@@ -15,7 +15,7 @@ use store_client::LeaseId;
 use tokio::time::Instant;
 
 use crate::engine::Reader;
-use crate::limits::LEASES_RESCHEDULED_MAX;
+use crate::limits::{LEASE_RESTART_MAX, LEASES_RESCHEDULED_MAX};
 use crate::mvcc::Error;
 use crate::mvcc::layout::{self, LeaseRecord};
 
@@ -68,7 +68,10 @@ struct Lease {
 
 impl Table {
     fn set(&mut self, id: LeaseId, record: LeaseRecord, now: Instant) {
-        let deadline = deadline(record, now);
+        self.set_deadline(id, record, deadline(record, now));
+    }
+
+    fn set_deadline(&mut self, id: LeaseId, record: LeaseRecord, deadline: Instant) {
         if let Some(lease) = self.leases.get_mut(&id)
             && lease.check_at <= deadline
         {
@@ -113,12 +116,18 @@ impl Deadlines {
         }
     }
 
-    /// Resets every lease to its full TTL. A new leader calls this because renewals sent to the previous
-    /// leader may have been lost.
-    pub fn extend_all(&self, now: Instant) {
+    /// Extends every lease after an election, because clients could not renew during the `outage` before it.
+    ///
+    /// A short lease restarts with its full TTL. A long one resumes with the time that it had left, but at
+    /// least [`LEASE_RESTART_MAX`], so that it expires even if leaders change more often than its TTL. Both
+    /// also get `grace` for their clients to reconnect.
+    pub fn extend_all(&self, now: Instant, outage: Duration, grace: Duration) {
         let mut table = self.table.lock();
-        let leases: Vec<_> = table.leases.iter().map(|(id, lease)| (*id, lease.record)).collect();
-        leases.into_iter().for_each(|(id, record)| table.set(id, record, now));
+        let leases: Vec<_> = table.leases.iter().map(|(id, lease)| (*id, *lease)).collect();
+        for (id, lease) in leases {
+            let resumed = (lease.deadline + outage).max(now + LEASE_RESTART_MAX);
+            table.set_deadline(id, lease.record, resumed.min(deadline(lease.record, now)) + grace);
+        }
     }
 
     /// Whether any lease may expire at or before `instant`.
@@ -229,10 +238,31 @@ mod tests {
         deadlines.sort(&mut all);
         assert_eq!(all, [1, 2, 9].map(LeaseId));
         deadlines.apply(&[Event::Ended(LeaseId(1))], after(10));
-        deadlines.extend_all(after(20));
+        deadlines.extend_all(after(20), Duration::ZERO, Duration::ZERO);
         assert_eq!(deadlines.due(after(24), 9), Some(vec![]));
         assert_eq!(deadlines.due(after(25), 9), Some(vec![(LeaseId(2), 8)]));
         assert_eq!(deadlines.left_s(LeaseId(1), after(20)), None);
+    }
+
+    #[test]
+    fn an_election_restarts_short_leases_and_resumes_long_ones() {
+        let (start, seconds) = (Instant::now(), Duration::from_secs);
+        for (ttl_s, elected_s, outage_s, left_s) in [
+            (10, 9, 2, 11),
+            (3600, 1000, 2, 2603),
+            (3600, 9000, 8000, 2601),
+            (3600, 3599, 2, 61),
+            (3600, 5, 100, 3601),
+        ] {
+            let (deadlines, now) = (Deadlines::default(), start + seconds(elected_s));
+            deadlines.replace(vec![(LeaseId(1), record(ttl_s, 5))], start);
+            deadlines.extend_all(now, seconds(outage_s), seconds(1));
+            assert_eq!(
+                deadlines.left_s(LeaseId(1), now),
+                Some(left_s),
+                "{ttl_s} s, elected at {elected_s} s"
+            );
+        }
     }
 
     #[test]
@@ -267,7 +297,7 @@ mod tests {
         assert_eq!(deadlines.renew(LeaseId(2), after(34)), None);
         // Resetting the TTLs does not make the lease renewable, because its expiration command may still be
         // in the log.
-        deadlines.extend_all(after(35));
+        deadlines.extend_all(after(35), Duration::ZERO, Duration::ZERO);
         assert_eq!(deadlines.renew(LeaseId(1), after(36)), None);
         deadlines.apply(&[Event::Renewed(LeaseId(1), record(10, 7))], after(37));
         assert_eq!(deadlines.renew(LeaseId(1), after(38)), Some(10));

@@ -15,6 +15,8 @@ use crate::machine::command::Command;
 pub async fn expire(member: Handle) -> Result<(), Error> {
     let mut leadership = member.leadership();
     let (mut term, mut pause) = (None, Duration::ZERO);
+    let grace = Duration::from_millis(member.options().election_timeout_ms);
+    let mut leader_seen_at = Instant::now();
     loop {
         tokio::time::sleep(pause).await;
         pause = Duration::from_millis(LEASE_TICK_MS);
@@ -25,12 +27,15 @@ pub async fn expire(member: Handle) -> Result<(), Error> {
         let now = *leadership.borrow_and_update();
         let deadlines = member.machine().deadlines();
         if now.leader.is_none() {
-            // Clients cannot renew leases while there is no leader, so all leases restart with their full TTL
-            // once a leader is elected.
+            // Clients cannot renew leases while there is no leader, so all leases are extended once a leader
+            // is elected.
             term = None;
-        } else if term.replace(now.term) != Some(now.term) {
-            deadlines.extend_all(Instant::now());
+            continue;
         }
+        if term.replace(now.term) != Some(now.term) {
+            deadlines.extend_all(Instant::now(), leader_seen_at.elapsed(), grace);
+        }
+        leader_seen_at = Instant::now();
         if !now.is_self {
             continue;
         }
