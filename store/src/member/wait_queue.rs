@@ -121,17 +121,12 @@ impl QueueKey {
         value: Bytes,
         send: impl FnOnce(Txn) -> F,
     ) -> Result<(Self, bool, Revision), E> {
-        let key = Bytes::from([name, format!("/{:x}{suffix}", lease.0).as_bytes()].concat());
+        // Go formats a negative number with a sign, and its clients must find the same key.
+        let (sign, magnitude) = (if lease.0 < 0 { "-" } else { "" }, lease.0.unsigned_abs());
+        let key = Bytes::from([name, format!("/{sign}{magnitude:x}{suffix}").as_bytes()].concat());
         let put = Op::put_leased(key.clone(), value.clone(), lease);
         let absent = created_at(&key, Revision(0));
-        let again = Op::Put {
-            key: key.clone(),
-            value,
-            lease: LeaseId(0),
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: true,
-        };
+        let again = put_keeping_lease(key.clone(), value);
         let txn =
             Txn { compare: vec![absent], success: vec![put], failure: vec![Op::get(key.clone()), again] };
         let result = send(txn).await?;
@@ -219,7 +214,12 @@ impl QueueKey {
 
     /// Replaces the value of the key.
     pub async fn proclaim(&self, handle: &Handle, value: Bytes) -> Result<Revision, LockError> {
-        Ok(self.guarded(handle, Op::put_leased(self.key.clone(), value, self.lease)).await?.revision)
+        let put = match self.lease {
+            // A key without a lease would block the election forever once its owner has died.
+            LeaseId(0) => put_keeping_lease(self.key.clone(), value),
+            lease => Op::put_leased(self.key.clone(), value, lease),
+        };
+        Ok(self.guarded(handle, put).await?.revision)
     }
 
     /// Deletes the key if it still has its original create revision.
@@ -231,6 +231,10 @@ impl QueueKey {
         };
         Ok(handle.txn(txn).await?.revision)
     }
+}
+
+fn put_keeping_lease(key: Bytes, value: Bytes) -> Op {
+    Op::Put { key, value, lease: LeaseId(0), prev_kv: false, ignore_value: false, ignore_lease: true }
 }
 
 fn created_at(key: &Bytes, created: Revision) -> Compare {
@@ -272,7 +276,7 @@ pub struct DeleteOnDrop {
     handle: Handle,
     key: Option<QueueKey>,
     /// The revision of this caller's last write. The key is not deleted if it has been modified since.
-    written: Revision,
+    pub written: Revision,
 }
 
 impl Drop for DeleteOnDrop {

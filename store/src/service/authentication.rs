@@ -18,6 +18,8 @@
 use std::borrow::Cow;
 use std::future::Future;
 
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
 use tokio::sync::watch::error::RecvError;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
@@ -161,6 +163,27 @@ pub(super) async fn leader_lost(handle: Handle) -> Result<(), RecvError> {
             return Ok(());
         }
     }
+}
+
+/// If the client needs a leader, ends `responses` with an error once this member has lost it, so that the
+/// client continues on another member.
+pub(super) fn while_leader_exists<T: Send + 'static>(
+    handle: &Handle,
+    needs_leader: bool,
+    responses: BoxStream<'static, Result<T, Status>>,
+) -> BoxStream<'static, Result<T, Status>> {
+    if !needs_leader {
+        return responses;
+    }
+    let lost = Box::pin(leader_lost(handle.clone()));
+    Box::pin(stream::unfold(Some((responses, lost)), |state| async move {
+        let (mut responses, mut lost) = state?;
+        tokio::select! {
+            biased;
+            response = responses.next() => Some((response?, Some((responses, lost)))),
+            ended = &mut lost => ended.is_ok().then(|| (Err(error::no_leader()), None)),
+        }
+    }))
 }
 
 fn token(metadata: &MetadataMap) -> Option<String> {

@@ -7,7 +7,7 @@ use proto::etcd::v3electionpb as pb;
 use store_client::{LeaseId, Revision};
 use tonic::{Request, Response, Status};
 
-use super::authentication::Allow;
+use super::authentication::{Allow, needs_leader, while_leader_exists};
 use super::{Api, GrpcResult, error};
 use crate::member::wait_queue::{self, QueueKey};
 
@@ -22,10 +22,13 @@ impl pb::election_server::Election for Api {
     /// updates its value.
     async fn campaign(&self, request: Request<pb::CampaignRequest>) -> GrpcResult<pb::CampaignResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
+        self.check_size(request.get_ref())?;
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
         let (key, guard) =
             QueueKey::put(&api.handle, &name, LeaseId(lease), value).await.map_err(error::status)?;
-        let revision = key.wait(&api.handle, &name, guard).await.map_err(error::lock_status)?;
+        // Report the revision at which the candidate joined, so that a watch from there misses nothing.
+        let revision = guard.written;
+        key.wait(&api.handle, &name, guard).await.map_err(error::lock_status)?;
         let leader = pb::LeaderKey { name, rev: key.created.0, lease: key.lease.0, key: key.key };
         Ok(Response::new(pb::CampaignResponse { header: self.header(revision), leader: Some(leader) }))
     }
@@ -33,6 +36,7 @@ impl pb::election_server::Election for Api {
     async fn proclaim(&self, request: Request<pb::ProclaimRequest>) -> GrpcResult<pb::ProclaimResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
+        self.check_size(&request)?;
         let key = queue_key(request.leader)?;
         let revision = key.proclaim(&api.handle, request.value).await.map_err(error::proclaim_status)?;
         Ok(Response::new(pb::ProclaimResponse { header: self.header(revision) }))
@@ -49,16 +53,16 @@ impl pb::election_server::Election for Api {
 
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
 
-    /// Streams the current leader and later leaders and values. As in etcd, short-lived values may be
-    /// skipped.
+    /// Streams the current leader and later leaders and values. Short-lived values may be skipped.
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> GrpcResult<Self::ObserveStream> {
         let api = self.authorize(&request, Allow::ByKeys).await?.into_owned();
+        let needs_leader = needs_leader(request.metadata());
         let name = request.into_inner().name;
         let news = wait_queue::observe(api.handle.clone(), name).map(move |leader| {
             let (revision, kv) = leader.map_err(error::status)?;
             Ok(pb::LeaderResponse { header: api.header(revision), kv: Some(kv.into()) })
         });
-        Ok(Response::new(Box::pin(news)))
+        Ok(Response::new(while_leader_exists(&self.handle, needs_leader, Box::pin(news))))
     }
 
     async fn resign(&self, request: Request<pb::ResignRequest>) -> GrpcResult<pb::ResignResponse> {

@@ -14,7 +14,8 @@ use super::{Api, GrpcResult, convert, error};
 use crate::limits::RANGE_STREAM_KEYS;
 
 impl Api {
-    fn check_size(&self, request: &impl Message) -> Result<(), Status> {
+    /// Rejects an oversized write.
+    pub(super) fn check_size(&self, request: &impl Message) -> Result<(), Status> {
         if request.encoded_len() > self.handle.options().request_bytes_max {
             return Err(error::request_too_large());
         }
@@ -101,8 +102,11 @@ impl pb::kv_server::Kv for Api {
     async fn txn(&self, request: Request<pb::TxnRequest>) -> GrpcResult<pb::TxnResponse> {
         let api = self.authorize(&request, Allow::ByKeys).await?;
         let request = request.into_inner();
-        self.check_size(&request)?;
+        let fits = self.check_size(&request);
         let (txn, shaping) = convert::txn(request, self.handle.options().txn_ops_max, 0)?;
+        if !txn.is_read_only() {
+            fits?;
+        }
         let result = api.handle.txn(txn).await.map_err(error::status)?;
         Ok(Response::new(convert::txn_response(self.header(result.revision), result, &shaping)))
     }

@@ -3,12 +3,12 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use futures::{Stream, StreamExt, stream};
+use futures::{Stream, StreamExt};
 use proto::etcd::etcdserverpb as pb;
 use store_client::{Error, Kv, LeaseId};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::authentication::{Allow, Needs, leader_lost, needs_leader};
+use super::authentication::{Allow, Needs, needs_leader, while_leader_exists};
 use super::{Api, GrpcResult, error};
 use crate::limits::KEEP_ALIVES_PER_STREAM;
 
@@ -77,21 +77,7 @@ impl pb::lease_server::Lease for Api {
                 }
             })
             .buffered(KEEP_ALIVES_PER_STREAM);
-        if !needs_leader {
-            return Ok(Response::new(Box::pin(responses)));
-        }
-        // End the stream if this member loses its leader, so that the client can still renew its lease in
-        // time through another member.
-        let lost = Box::pin(leader_lost(self.handle.clone()));
-        let responses = stream::unfold(Some((Box::pin(responses), lost)), |state| async move {
-            let (mut responses, mut lost) = state?;
-            tokio::select! {
-                biased;
-                response = responses.next() => Some((response?, Some((responses, lost)))),
-                ended = &mut lost => ended.is_ok().then(|| (Err(error::no_leader()), None)),
-            }
-        });
-        Ok(Response::new(Box::pin(responses)))
+        Ok(Response::new(while_leader_exists(&self.handle, needs_leader, Box::pin(responses))))
     }
 
     async fn lease_time_to_live(

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use proto::etcd::etcdserverpb as pb;
+use proto::etcd::{etcdserverpb as pb, v3electionpb as election};
 use store::{Dependencies, Handle, Listeners, Options, Server};
 use store_client::remote::{self, RemoteKv};
 use store_client::testing::{DEADLINE, list, next_changes, watch_prefix};
@@ -360,18 +360,24 @@ async fn a_member_without_a_quorum_reports_no_leader() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
     let followers: Vec<String> = cluster.servers.keys().filter(|name| **name != leader).cloned().collect();
+    let url = cluster.options[&leader].client_urls[0].clone();
+    let mut elections = election::election_client::ElectionClient::connect(url.clone()).await.unwrap();
+    let mut observe = tonic::Request::new(election::LeaderRequest { name: "e".into() });
+    observe.metadata_mut().insert("hasleader", "true".parse().unwrap());
+    let mut observer = elections.observe(observe).await.unwrap().into_inner();
     // A leader without a quorum also reports no leader, because another one may have been elected.
     followers.iter().for_each(|name| drop(cluster.servers.remove(name)));
     let left = cluster.handle(&leader);
     wait_for("it to say so", || left.leadership_now().leader.is_none().then_some(())).await;
     assert_eq!(left.raft().status().leader, None);
     // A request that requires a leader fails immediately.
-    let url = cluster.options[&leader].client_urls[0].clone();
     let mut kv = pb::kv_client::KvClient::connect(url).await.unwrap();
     let mut range = tonic::Request::new(pb::RangeRequest { key: "k".into(), ..Default::default() });
     range.metadata_mut().insert("hasleader", "true".parse().unwrap());
     let refused = kv.range(range).await.unwrap_err();
     assert_eq!((refused.code(), refused.message()), (tonic::Code::Unavailable, "etcdserver: no leader"));
+    let ended = tokio::time::timeout(DEADLINE, observer.message()).await.unwrap().unwrap_err();
+    assert_eq!(ended.message(), "etcdserver: no leader");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -109,6 +109,8 @@ async fn a_canceled_waiter_leaves_the_queue() {
     assert_eq!((error.code(), error.message()), (Code::Unknown, "mutex: session is expired"));
     let error = store.lock("l", 99).await.unwrap().unwrap_err();
     assert_eq!(error.message(), "etcdserver: requested lease not found");
+    let negative = store.lock("n", store.lease(-26).await).await.unwrap().unwrap();
+    assert_eq!(negative.key.as_ref(), b"n/-1a");
     assert!(store.lock("l", 0).await.unwrap().is_ok(), "without a lease, one is granted");
 }
 
@@ -141,10 +143,16 @@ async fn election_story() {
     assert!(!waiting.is_finished());
 
     let proclaim = |leader, value: &'static str| election::ProclaimRequest { leader, value: value.into() };
-    store.election().proclaim(proclaim(Some(leader.clone()), "uno")).await.unwrap();
-    assert_eq!(observer.message().await.unwrap().unwrap().kv.unwrap().value.as_ref(), b"uno");
+    let without_lease = election::LeaderKey { lease: 0, ..leader.clone() };
+    for (key, value) in [(leader.clone(), "uno"), (without_lease, "eins")] {
+        store.election().proclaim(proclaim(Some(key), value)).await.unwrap();
+        let observed = observer.message().await.unwrap().unwrap().kv.unwrap();
+        assert_eq!((observed.value.as_ref(), observed.lease), (value.as_bytes(), first));
+    }
     store.election().resign(election::ResignRequest { leader: Some(leader.clone()) }).await.unwrap();
-    let next = waiting.await.unwrap().unwrap().into_inner().leader.unwrap();
+    let won = waiting.await.unwrap().unwrap().into_inner();
+    let next = won.leader.unwrap();
+    assert_eq!(won.header.unwrap().revision, next.rev, "the revision at which it joined");
     assert!(next.rev > leader.rev, "the token grows");
     assert_eq!(observer.message().await.unwrap().unwrap().kv.unwrap().value.as_ref(), b"two");
 
@@ -156,4 +164,26 @@ async fn election_story() {
         store.election().campaign(campaign(second, "deux")).await.unwrap().into_inner().leader.unwrap();
     assert_eq!(again.rev, next.rev, "who leads and campaigns again changes the value");
     assert_eq!(observer.message().await.unwrap().unwrap().kv.unwrap().value.as_ref(), b"deux");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_request_size_limit_applies_to_elections_but_not_to_reads() {
+    use proto::etcd::etcdserverpb as pb;
+    let store = start().await;
+    let value = bytes::Bytes::from(vec![0; store::Options::in_memory().request_bytes_max]);
+    let campaign = election::CampaignRequest { name: "e".into(), lease: 0, value: value.clone() };
+    let leader = Some(election::LeaderKey { key: "e/1".into(), ..Default::default() });
+    let proclaim = election::ProclaimRequest { leader, value: value.clone() };
+    let campaign = store.election().campaign(campaign).await.unwrap_err();
+    for refused in [campaign, store.election().proclaim(proclaim).await.unwrap_err()] {
+        assert_eq!(refused.message(), "etcdserver: request is too large");
+    }
+    let compare = pb::Compare {
+        key: "k".into(),
+        target: pb::compare::CompareTarget::Value.into(),
+        target_union: Some(pb::compare::TargetUnion::Value(value)),
+        ..Default::default()
+    };
+    let read = pb::TxnRequest { compare: vec![compare], ..Default::default() };
+    pb::kv_client::KvClient::new(store.channel.clone()).txn(read).await.unwrap();
 }
