@@ -105,7 +105,7 @@ impl Services {
             .add_service(HistoryServer::new(api.clone()))
             .add_service(v3lockpb::lock_server::LockServer::new(api.clone()))
             .add_service(v3electionpb::election_server::ElectionServer::new(api.clone()))
-            .add_service(HealthServer::new(health::WhenReady::new(&self.handle)))
+            .add_service(HealthServer::new(health::WhenReady::new(api)))
             .add_service(pb::cluster_server::ClusterServer::new(api.clone()));
         let options = self.handle.options();
         let mut router = services.into_axum_router().layer(self.instrumentation());

@@ -429,11 +429,15 @@ async fn a_learner_sends_clients_elsewhere() {
     let server = Server::start_on(options, listeners).await.unwrap();
     wait_for("it to know what it is", || server.handle().raft().is_learner().then_some(())).await;
     request_snapshot(&client_url).await.unwrap();
-    let mut kv = pb::kv_client::KvClient::connect(client_url).await.unwrap();
+    let channel = tonic::transport::Channel::from_shared(client_url).unwrap().connect().await.unwrap();
+    let mut kv = pb::kv_client::KvClient::new(channel.clone());
     let range = |serializable| pb::RangeRequest { key: "k".into(), serializable, ..Default::default() };
     kv.range(range(true)).await.unwrap();
     let refused = kv.range(range(false)).await.unwrap_err();
     let expected = (tonic::Code::FailedPrecondition, "etcdserver: rpc not supported for learner");
+    assert_eq!((refused.code(), refused.message()), expected);
+    let mut health = tonic_health::pb::health_client::HealthClient::new(channel);
+    let refused = health.check(tonic_health::pb::HealthCheckRequest::default()).await.unwrap_err();
     assert_eq!((refused.code(), refused.message()), expected);
 }
 

@@ -52,6 +52,7 @@ async fn a_member_reports_its_health() {
     let all = ["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
     let lines: String = all.iter().map(|check| format!("[+]{check} ok\n")).collect();
     assert_eq!((status.as_str(), body), (OK, lines + "ok\n"));
+    assert_eq!(http_request(address, "GET /livez?verbose=1").await.1, "[+]serializable_read ok\nok\n");
     assert_eq!(http_request(address, "GET /readyz/data_corruption").await.0, OK);
     assert_eq!(http_request(address, "GET /health?exclude=NOSPACE").await.0, OK);
     for nowhere in ["GET /readyz/nonsense", "GET /v2/keys", "GET /nonsense"] {
@@ -83,6 +84,7 @@ async fn a_member_without_a_quorum_is_unhealthy() {
     assert_eq!(status, "HTTP/1.1 503 Service Unavailable");
     assert_eq!(body, r#"{"health":"false","reason":"RAFT NO LEADER"}"#);
     assert_eq!(http_request(address, "GET /health?serializable=true").await.0, OK, "it can still read");
+    assert_ne!(http_request(address, "GET /health?serializable").await.0, OK);
     assert_eq!(http_request(address, "GET /livez").await.0, OK);
     let (status, body) = http_request(address, "GET /readyz").await;
     assert_eq!(status, "HTTP/1.1 503 Service Unavailable");

@@ -71,7 +71,8 @@ async fn serve(handle: &Handle, calls: &Calls, port: Port, request: &Parts) -> R
         return refused;
     }
     let query = request.uri.query().unwrap_or_default();
-    let requested = |name: &str| query.split('&').any(|pair| pair == name || pair == format!("{name}=true"));
+    let verbose = query.split('&').any(|pair| pair == "verbose" || pair.starts_with("verbose="));
+    let serializable = query.split('&').any(|pair| pair == "serializable=true");
     let excluded: Vec<&str> = query.split('&').filter_map(|pair| pair.strip_prefix("exclude=")).collect();
     let path = request.uri.path();
     let needs_ready = port == Port::Clients && !path.starts_with("/livez");
@@ -85,12 +86,11 @@ async fn serve(handle: &Handle, calls: &Calls, port: Port, request: &Parts) -> R
             return not_found();
         }
         let done = join_all(wanted.into_iter().map(|check| check.run(handle, needs_ready))).await;
-        return checks(&done, requested("verbose"));
+        return checks(&done, verbose);
     }
     match path {
         "/health" => {
-            let check =
-                if requested("serializable") { Read::Local { needs_ready } } else { Read::Linearizable };
+            let check = if serializable { Read::Local { needs_ready } } else { Read::Linearizable };
             health(handle, calls, check, &excluded).await
         }
         "/version" => {
