@@ -175,3 +175,12 @@ async fn stream_progress_covers_every_watch_and_is_monotonic() {
     writing.await.unwrap();
     assert!(responses > 10, "{responses} answers say little");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_oversized_request_fails_its_stream() {
+    let mut client = client().await;
+    let mut stream = Stream::open(&mut client).await;
+    let create = pb::WatchCreateRequest { key: vec![1; 3 << 20].into(), ..Default::default() };
+    stream.send_request(pb::watch_request::RequestUnion::CreateRequest(create)).await;
+    stream.responses.message().await.unwrap_err();
+}

@@ -298,7 +298,7 @@ impl Session {
             }
             // A client may close its half of the stream and still receive events.
             Signal::Received(Received::Closed) => self.is_half_closed = true,
-            Signal::Received(Received::Broken) => self.is_ended = true,
+            Signal::Received(Received::Broken(status)) => self.fail(status),
             // Send an error, because etcd clients do not reconnect a stream that ends cleanly.
             Signal::Stopped => self.fail(Status::unavailable("etcdserver: server stopped")),
             Signal::Tick(ticks) => {

@@ -22,8 +22,8 @@ pub enum Received {
     Request(Box<RequestReader>, StreamRequest),
     /// The client has closed its half of the stream.
     Closed,
-    /// The connection failed.
-    Broken,
+    /// The connection failed, or a request is too large or malformed.
+    Broken(Status),
 }
 
 /// A request on a watch stream.
@@ -59,7 +59,7 @@ impl RequestReader {
         let request = match self.requests.message().await {
             Ok(Some(request)) => request.request_union,
             Ok(None) => return Received::Closed,
-            Err(_) => return Received::Broken,
+            Err(status) => return Received::Broken(status),
         };
         let request = match request {
             Some(RequestUnion::CreateRequest(create)) => {
