@@ -31,6 +31,15 @@ impl Api {
         members.iter().map(|(id, (member, voter))| member_response(*id, member, *voter)).collect()
     }
 
+    /// Lists the members after a change that the leader has committed, but this member may not have received.
+    async fn members_after_change(&self) -> Vec<pb::Member> {
+        // The change has succeeded, so a failure to catch up must not fail the call.
+        if let Err(error) = self.handle.read_index().await {
+            tracing::debug!(%error, "the member list in the response may lack the change");
+        }
+        self.members()
+    }
+
     async fn list_members(&self, linearizable: bool) -> GrpcResult<pb::MemberListResponse> {
         if linearizable {
             // Clients connect to the URLs in this list, so wait until this member's own client URLs have been
@@ -52,7 +61,7 @@ impl pb::cluster_server::Cluster for Api {
         Ok(Response::new(pb::MemberAddResponse {
             header: self.header_now(),
             member: Some(member_response(id, &member, false)),
-            members: self.members(),
+            members: self.members_after_change().await,
         }))
     }
 
@@ -63,7 +72,10 @@ impl pb::cluster_server::Cluster for Api {
         self.authorize(&request, Allow::Root).await?;
         let id = MemberId(request.into_inner().id);
         self.handle.members().remove(id).await.map_err(error::membership)?;
-        Ok(Response::new(pb::MemberRemoveResponse { header: self.header_now(), members: self.members() }))
+        // Do not wait to catch up, which a member that has removed itself never would.
+        let mut members = self.members();
+        members.retain(|member| member.id != id.0);
+        Ok(Response::new(pb::MemberRemoveResponse { header: self.header_now(), members }))
     }
 
     async fn member_update(
@@ -74,7 +86,8 @@ impl pb::cluster_server::Cluster for Api {
         let pb::MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
         let updated = self.handle.members().update(MemberId(id), peer_url(peer_ur_ls)?).await;
         updated.map_err(error::membership)?;
-        Ok(Response::new(pb::MemberUpdateResponse { header: self.header_now(), members: self.members() }))
+        let members = self.members_after_change().await;
+        Ok(Response::new(pb::MemberUpdateResponse { header: self.header_now(), members }))
     }
 
     async fn member_list(
@@ -94,7 +107,8 @@ impl pb::cluster_server::Cluster for Api {
         self.authorize(&request, Allow::Root).await?;
         let id = MemberId(request.into_inner().id);
         self.handle.members().promote(id).await.map_err(error::membership)?;
-        Ok(Response::new(pb::MemberPromoteResponse { header: self.header_now(), members: self.members() }))
+        let members = self.members_after_change().await;
+        Ok(Response::new(pb::MemberPromoteResponse { header: self.header_now(), members }))
     }
 }
 

@@ -317,6 +317,27 @@ async fn unreachable_peer_urls_do_not_cost_the_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_responds_to_a_membership_change_with_the_new_list() {
+    let cluster = Cluster::on_simulated_disk().await;
+    put_with_retries(&cluster.handle("a"), "k", "1").await;
+    let url = cluster.options[&cluster.follower(&cluster.leader().await)].client_urls[0].clone();
+    let mut members = pb::cluster_client::ClusterClient::connect(url).await.unwrap();
+    // Wait until every member has published its URLs, which is a membership change too.
+    wait_for("all members to announce their client URLs", || {
+        let members = cluster.handle("a").raft().status().members;
+        members.values().all(|(member, _)| !member.client_urls.is_empty()).then_some(())
+    })
+    .await;
+    for port in 1..10 {
+        let peer_ur_ls = vec![format!("http://127.0.0.1:{port}")];
+        let added = members.member_add(pb::MemberAddRequest { peer_ur_ls, is_learner: true }).await;
+        let added = added.unwrap().into_inner();
+        let removed = members.member_remove(pb::MemberRemoveRequest { id: added.member.unwrap().id }).await;
+        assert_eq!((added.members.len(), removed.unwrap().into_inner().members.len()), (4, 3));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_required_for_quorum_is_not_removed() {
     let mut cluster = Cluster::on_simulated_disk().await;
     put_with_retries(&cluster.handle("a"), "k", "1").await;
