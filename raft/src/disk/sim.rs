@@ -47,6 +47,7 @@ pub struct FaultCounts {
 #[derive(Clone, Default)]
 pub struct SimDisk {
     shared: Arc<Shared>,
+    ignores_hangs: bool,
 }
 
 #[derive(Default)]
@@ -318,6 +319,12 @@ impl SimDisk {
         self.shared.moving.notify_all();
     }
 
+    /// Returns a handle to the same disk whose files never hang, for callers that cannot await
+    /// [`Disk::ready`] and would block a single-threaded simulation.
+    pub fn ignoring_hangs(&self) -> Self {
+        Self { ignores_hangs: true, ..self.clone() }
+    }
+
     /// Sets the latency of each write batch. Applies only to logs without a writer thread.
     pub fn set_latency(&self, latency: Duration) {
         self.shared.pace.send_modify(|pace| pace.latency = latency);
@@ -356,7 +363,10 @@ impl SimDisk {
             directories: state.directories.clone(),
             ..State::default()
         };
-        Self { shared: Arc::new(Shared { state: Mutex::new(copy), ..Shared::default() }) }
+        Self {
+            shared: Arc::new(Shared { state: Mutex::new(copy), ..Shared::default() }),
+            ignores_hangs: false,
+        }
     }
 
     fn operate<T>(&self, act: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
@@ -367,7 +377,7 @@ impl SimDisk {
     }
 
     fn file(&self, inode: usize, boot: u64) -> Arc<dyn File> {
-        Arc::new(SimFile { shared: Arc::clone(&self.shared), inode, boot })
+        Arc::new(SimFile { shared: Arc::clone(&self.shared), inode, boot, ignores_hangs: self.ignores_hangs })
     }
 }
 
@@ -497,12 +507,13 @@ struct SimFile {
     shared: Arc<Shared>,
     inode: usize,
     boot: u64,
+    ignores_hangs: bool,
 }
 
 impl SimFile {
     fn operate<T>(&self, act: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.shared.state.lock();
-        while self.shared.pace.borrow().hanging {
+        while !self.ignores_hangs && self.shared.pace.borrow().hanging {
             self.shared.moving.wait(&mut state);
         }
         state.operate(self.boot)?;

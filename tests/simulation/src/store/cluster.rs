@@ -266,7 +266,8 @@ impl Cluster {
         } else if self.leaving.contains(&at) && reason.contains("was removed") {
             self.member_states[at] = MemberState::Gone;
             books.coverage.hit("removed members that ended by themselves");
-        } else if faulty || reason.contains("join") {
+        } else if faulty || reason.contains("join") || reason.contains("write a checkpoint") {
+            // A disk can still be full after a restart, and then has no room for a received snapshot.
             books.coverage.hit("members that stopped by themselves");
             drop(books);
             let pause = self.rng.random_range(50..600);

@@ -98,6 +98,8 @@ pub struct Plan {
     pub snapshot_entries: u64,
     /// The Raft log's size limits.
     pub sizes: Sizes,
+    /// Whether members use the memory engine with checkpoints on their disk, instead of a model of RocksDB.
+    pub has_checkpoints: bool,
     /// The history window in seconds, or 0 to keep all history.
     pub history_window_s: u64,
     /// Whether clients compact.
@@ -172,6 +174,7 @@ pub fn plan(seed: u64) -> Plan {
         members,
         snapshot_entries: *[40, 100, 1000].choose(&mut rng).expect("the list is not empty"),
         sizes: BY_ENTRIES,
+        has_checkpoints: seed % 4 == 2,
         history_window_s: *[0, 1, 3600].choose(&mut rng).expect("the list is not empty"),
         compacts: rng.random_range(0..2) == 0,
         clocks_ms: (0..members).map(|_| (rng.random_range(0..4000), 0)).collect(),

@@ -4,7 +4,7 @@
 //! state is in a [`MemoryEngine`]: like RocksDB without a WAL, it keeps flushed data and a prefix of the
 //! later batches, so the log must be replayed. It also rejects some non-blocking reads ([`SometimesBlocks`]),
 //! as RocksDB does on a cache miss. The member's identity is a real file that is written once and always
-//! survives.
+//! survives. In some runs, the engine instead keeps its checkpoints on the log's disk, as it does in production.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -242,6 +242,11 @@ impl Site {
     async fn serve(&self) -> anyhow::Result<()> {
         self.starts.fetch_add(1, Ordering::Relaxed);
         self.ledger.note(format_args!("m{} starts a program that knows level {}", self.number, self.level()));
+        if self.plan.has_checkpoints {
+            let mut machine = self.machine.lock();
+            let state = store::Layout(machine.directory.path().to_owned()).database();
+            machine.engine = MemoryEngine::open(Arc::new(machine.disk.ignoring_hangs()), &state)?;
+        }
         let server = Server::start_with(self.options(), Listeners::default(), self.dependencies()).await?;
         let handle = server.handle();
         self.id.store(handle.member_id().0, Ordering::Relaxed);
