@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `username` | the user |
 //! | `revision` | the auth revision at which the password was verified |
-//! | `exp` | the expiration time, in seconds since the Unix epoch |
+//! | `exp` | the expiration time, in seconds since the Unix epoch; other issuers may omit it |
+//! | `nbf` | the time before which the token is invalid; only other issuers set it |
 //!
 //! Issuing a token requires the private key; verifying one requires only the public key. Tokens with an older
 //! auth revision are rejected, so any change to users or roles forces all clients to log in again.
@@ -48,11 +49,20 @@ impl std::fmt::Debug for Settings {
     }
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize)]
 struct Claims {
     username: String,
     revision: u64,
     exp: u64,
+}
+
+/// The claims of a token from any issuer. As in etcd, numbers may have a fraction, which is discarded.
+#[derive(Debug, Deserialize)]
+struct PresentedClaims {
+    username: String,
+    revision: f64,
+    exp: Option<f64>,
+    nbf: Option<f64>,
 }
 
 /// Signs and verifies tokens.
@@ -95,9 +105,10 @@ impl Signer {
 
     /// Verifies a token and returns its user and auth revision, or `None` if it is invalid or expired.
     pub fn verify(&self, token: &str, now_s: u64) -> Option<(String, u64)> {
-        let Claims { username, revision, exp } =
+        let PresentedClaims { username, revision, exp, nbf } =
             jwt::verify(token, &self.decoding_key, self.algorithm).ok()?;
-        (now_s < exp).then_some((username, revision))
+        let has_passed = |time: f64| time as u64 <= now_s;
+        (nbf.is_none_or(has_passed) && !exp.is_some_and(has_passed)).then_some((username, revision as u64))
     }
 }
 
@@ -226,6 +237,23 @@ mod tests {
             let error = Signer::new(&settings).unwrap_err().to_string();
             assert!(error.contains(expected), "{settings:?}: {error}");
             assert!(!format!("{settings:?}").contains("PRIVATE"), "keys are not shown");
+        }
+    }
+
+    #[test]
+    fn the_times_of_other_issuers_are_optional() {
+        let signer = Signer::new(&settings("HS256", Some("secret".to_owned()), None)).unwrap();
+        for (mut claims, is_valid) in [
+            (serde_json::json!({}), true),
+            (serde_json::json!({"exp": 101.5, "nbf": 100}), true),
+            (serde_json::json!({"exp": 99.5}), false),
+            (serde_json::json!({"exp": 200, "nbf": 101}), false),
+        ] {
+            claims["username"] = "ann".into();
+            claims["revision"] = 7.0.into();
+            let key = signer.encoding_key.as_ref().unwrap();
+            let token = jwt::sign(&Header::new(Algorithm::HS256), &claims, key).unwrap();
+            assert_eq!(signer.verify(&token, 100), is_valid.then(|| ("ann".to_owned(), 7)), "{claims}");
         }
     }
 }
