@@ -28,6 +28,10 @@ impl Api {
     ) -> Result<(u32, Revision, Revision), Status> {
         let api = self.authorize_with(request, Allow::Root, Needs::ReadyVoter).await?;
         let hashed = api.handle.maintenance().hash(revision).await;
+        // An empty store has the hash 0, which JSON would omit. etcd reports the checksum of its bucket's name.
+        let hashed = hashed.map(|(hash, compacted, revision)| {
+            (if hash == 0 { crc32c::crc32c(b"key") } else { hash }, compacted, revision)
+        });
         api.handle.auth().require_root_after_read().await.and(hashed).map_err(error::status)
     }
 }

@@ -273,3 +273,14 @@ async fn history_with_previous_values_comes_one_revision_at_a_time() {
         assert_eq!(changes[0].prev_kv.as_ref().unwrap().value, before);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_store_has_etcds_hash() {
+    use proto::etcd::etcdserverpb::HashKvRequest;
+    use proto::etcd::etcdserverpb::maintenance_client::MaintenanceClient;
+
+    let store = crate::auth::Store::start().await;
+    let mut maintenance = MaintenanceClient::new(store.anonymous().await);
+    let response = maintenance.hash_kv(HashKvRequest { revision: 0 }).await.unwrap();
+    assert_eq!(response.into_inner().hash, 1_084_519_789);
+}
