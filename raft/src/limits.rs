@@ -150,6 +150,10 @@ pub(crate) const SNAPSHOT_TRANSFER_MAX: Duration = Duration::from_secs(4 * 3600)
 /// default election timeout.
 pub(crate) const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(400);
 
+/// The minimum interval between warnings about rejected peer certificates, because peers are redialed several
+/// times a second.
+pub(crate) const CERTIFICATE_WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Timeout for the TLS handshake, which neither the connect timeout nor keep-alive pings cover. Long enough
 /// for an overloaded peer.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,6 +8,11 @@ mod peers;
 mod service;
 mod suspicion;
 
+use parking_lot::Mutex;
+use tls_verifier::{Roots, Trust};
+use tokio::time::Instant;
+
+use crate::limits::CERTIFICATE_WARNING_INTERVAL;
 pub(crate) use identity::Identity;
 pub(crate) use incarnations::Incarnations;
 pub(crate) use peers::{CallContext, CallError, Lane, Peers};
@@ -24,6 +29,30 @@ pub struct PeerTls {
     pub cert_pem: Vec<u8>,
     /// This member's private key.
     pub key_pem: Vec<u8>,
+    /// Accepts any certificate from a peer, so connections are encrypted but not authenticated.
+    pub insecure_skip_verify: bool,
+}
+
+impl PeerTls {
+    /// Returns the policy for a peer's certificate. It logs why it rejects one, because a cluster that cannot
+    /// form has no leader to report unreachable peers.
+    #[doc(hidden)]
+    pub fn trust(&self) -> Trust {
+        static LAST_WARNING: Mutex<Option<Instant>> = Mutex::new(None);
+        if self.insecure_skip_verify {
+            return Trust::insecure();
+        }
+        let roots = Roots::from_pem(&self.ca_pem);
+        Trust::custom(move |presented| {
+            presented.verify(&roots).inspect_err(|error| {
+                let mut last = LAST_WARNING.lock();
+                if last.is_none_or(|last| last.elapsed() >= CERTIFICATE_WARNING_INTERVAL) {
+                    *last = Some(Instant::now());
+                    tracing::warn!(host = %presented.name.to_str(), %error, "rejected a peer's TLS certificate");
+                }
+            })
+        })
+    }
 }
 
 impl std::fmt::Debug for PeerTls {

@@ -9,7 +9,6 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use proto::raft::ForwardRequest;
 use proto::raft::peer_client::PeerClient;
-use tls_verifier::{Roots, Trust};
 use tokio::sync::{Notify, watch};
 use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity as TlsIdentity};
@@ -299,8 +298,7 @@ impl Peers {
         let tls = keys.borrow();
         let identity = TlsIdentity::from_pem(&tls.cert_pem, &tls.key_pem);
         let config = ClientTlsConfig::new().identity(identity).timeout(limits::HANDSHAKE_TIMEOUT);
-        endpoint
-            .tls_config_with_verifier(config, Trust::roots(Roots::from_pem(&tls.ca_pem).into()).verifier())
+        endpoint.tls_config_with_verifier(config, tls.trust().verifier())
     }
 
     fn connect(&self, url: &str, lane: Lane) -> Result<Channel, CallError> {

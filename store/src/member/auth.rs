@@ -53,6 +53,8 @@ impl<'a> Auth<'a> {
         let machine = self.member.machine();
         let (name, revision, signed) = match &credentials {
             Credentials::None => return Ok(Caller::Anonymous),
+            // Simple tokens from before the option was set, or from another member, are invalid too.
+            Credentials::Token(_) if self.are_tokens_disabled() => return Err(Denial::InvalidToken.into()),
             Credentials::Token(secret) => match &self.member.shared.auth.signer {
                 Some(signer) => {
                     let verified = signer.verify(&secret.0, self.member.unix_ms() / 1000);
@@ -69,6 +71,10 @@ impl<'a> Auth<'a> {
             Credentials::CommonName(name) => (name.clone(), machine.auth().state().revision, false),
         };
         Ok(Caller::User(Arc::new(Identity { name, revision, credentials, signed })))
+    }
+
+    fn are_tokens_disabled(self) -> bool {
+        self.member.options().auth_token == crate::TokenKind::Disabled
     }
 
     /// Returns a simple token's user and the auth revision. Before rejecting an unknown token, ensures that
@@ -98,6 +104,9 @@ impl<'a> Auth<'a> {
             let (before, state) = (auth.sequence(), auth.state());
             if !state.enabled {
                 return Err(Denial::NotEnabled.into());
+            }
+            if self.are_tokens_disabled() {
+                return Err(Denial::Failed.into());
             }
             let hashed = state.users.get(name).and_then(|user| user.password.clone());
             if password.len() > NAME_BYTES_MAX || !hasher.compare(hashed, password.to_owned()).await? {

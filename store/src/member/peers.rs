@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use http_client::tls::{Roots, Trust};
 use proto::store::members_client::MembersClient;
 use raft::Dial;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Error, Identity};
@@ -36,7 +35,6 @@ impl Peers<'_> {
         let Some(tls) = &self.options.peer_tls else { return Ok(endpoint) };
         let tls = tls.newest();
         let config = ClientTlsConfig::new().identity(Identity::from_pem(&tls.cert_pem, &tls.key_pem));
-        let roots = Roots::from_pem(tls.ca_pem.as_deref().unwrap_or_default().as_bytes());
-        endpoint.tls_config_with_verifier(config.timeout(JOIN_TIMEOUT), Trust::roots(roots.into()).verifier())
+        endpoint.tls_config_with_verifier(config.timeout(JOIN_TIMEOUT), tls.for_peers().trust().verifier())
     }
 }

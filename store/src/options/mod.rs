@@ -41,13 +41,15 @@ pub enum TokenKind {
     Simple,
     /// A signed JSON Web Token, which members do not need to store.
     Jwt(jwt::Settings),
+    /// No tokens. Every login fails, so users can authenticate only with client certificates.
+    Disabled,
 }
 
 impl TokenKind {
-    /// Creates the JWT signer. Returns `None` for simple tokens.
+    /// Creates the JWT signer. Returns `None` for other kinds.
     pub(crate) fn signer(&self) -> Result<Option<jwt::Signer>, Error> {
         match self {
-            Self::Simple => Ok(None),
+            Self::Simple | Self::Disabled => Ok(None),
             Self::Jwt(settings) => jwt::Signer::new(settings).map(Some),
         }
     }
@@ -93,6 +95,8 @@ pub struct Options {
     pub client_urls: Vec<String>,
     /// Listen addresses for peers. Leave empty to serve [`peer_routes`](crate::Server::peer_routes) yourself.
     pub listen_peer: Vec<SocketAddr>,
+    /// Peer listen addresses that use plaintext even if `peer_tls` is set. Their peers are not authenticated.
+    pub listen_peer_plain: Vec<SocketAddr>,
     /// Listen addresses for etcd clients. Leave empty to serve no clients, or to serve
     /// [`client_routes`](crate::Server::client_routes) yourself.
     pub listen_client: Vec<SocketAddr>,
@@ -200,6 +204,7 @@ impl Default for Options {
             peer_url: String::new(),
             client_urls: Vec::new(),
             listen_peer: Vec::new(),
+            listen_peer_plain: Vec::new(),
             listen_client: Vec::new(),
             listen_client_plain: Vec::new(),
             peer_tls: None,
@@ -345,7 +350,7 @@ impl Options {
         if self.peer_url.starts_with("https://") && self.peer_tls.is_none() {
             return refuse("peer_tls", format!("{} needs a certificate", self.peer_url));
         }
-        if self.peer_tls.as_ref().is_some_and(|tls| tls.ca_pem.is_none()) {
+        if self.peer_tls.as_ref().is_some_and(|tls| tls.ca_pem.is_none() && !tls.is_insecure) {
             return refuse("peer_tls", "a CA certificate is required to verify peers".to_owned());
         }
         Ok(())

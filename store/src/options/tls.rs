@@ -27,6 +27,9 @@ pub struct Tls {
     pub allowed_clients: AllowedClients,
     /// The source files, which are reloaded when they change. `None` if the PEM data was provided directly.
     pub files: Option<TlsFiles>,
+    /// Whether the other side is accepted without verification.
+    #[serde(skip)]
+    pub(crate) is_insecure: bool,
 }
 
 /// PEM files with certificates and keys.
@@ -76,6 +79,14 @@ impl Tls {
         Self { files: Some(files), ..Self::default() }.read().map_err(|detail| Error::Tls { detail })
     }
 
+    /// Generates a self-signed certificate, like etcd's `--auto-tls` and `--peer-auto-tls`. Connections are
+    /// encrypted, but neither side is authenticated.
+    pub fn insecure_self_signed() -> Result<Self, Error> {
+        let own = key_pair::self_signed("localhost").map_err(|why| Error::Tls { detail: why.to_string() })?;
+        let (cert_pem, key_pem) = (own.cert.pem(), own.signing_key.serialize_pem());
+        Ok(Self { cert_pem, key_pem, is_insecure: true, ..Self::default() })
+    }
+
     /// Reloads the files, falling back to the current values on error.
     pub(crate) fn newest(&self) -> Self {
         self.read().unwrap_or_else(|_| self.clone())
@@ -94,7 +105,13 @@ impl Tls {
             crl_pem: files.crl.as_ref().map(revoked).transpose()?,
             allowed_clients: self.allowed_clients.clone(),
             files: self.files.clone(),
+            is_insecure: self.is_insecure,
         })
+    }
+
+    /// Reads only the revocation list again. Returns `None` if there is none, or it is unreadable.
+    pub(crate) fn read_crl(&self) -> Option<String> {
+        revoked(self.files.as_ref()?.crl.as_ref()?).ok()
     }
 
     /// Converts this to Raft's peer TLS configuration.
@@ -103,6 +120,7 @@ impl Tls {
             ca_pem: self.ca_pem.clone().unwrap_or_default().into_bytes(),
             cert_pem: self.cert_pem.clone().into_bytes(),
             key_pem: self.key_pem.clone().into_bytes(),
+            insecure_skip_verify: self.is_insecure && self.ca_pem.is_none(),
         }
     }
 }

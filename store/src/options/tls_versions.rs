@@ -6,6 +6,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 
+/// The cipher suites that Go offers and rustls omits: those with RC4, CBC or RSA key exchange.
+const WEAK_SUITES: [&str; 16] = [
+    "TLS_RSA_WITH_RC4_128_SHA",
+    "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
+    "TLS_RSA_WITH_AES_128_CBC_SHA",
+    "TLS_RSA_WITH_AES_256_CBC_SHA",
+    "TLS_RSA_WITH_AES_128_CBC_SHA256",
+    "TLS_RSA_WITH_AES_128_GCM_SHA256",
+    "TLS_RSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_ECDSA_WITH_RC4_128_SHA",
+    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_CBC_SHA",
+    "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
+    "TLS_ECDHE_RSA_WITH_RC4_128_SHA",
+    "TLS_ECDHE_RSA_WITH_3DES_EDE_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_AES_256_CBC_SHA",
+    "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
+];
+
 /// A supported TLS version. Versions before 1.2 are never accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -39,7 +59,7 @@ impl Default for TlsVersions {
 }
 
 impl TlsVersions {
-    /// Rejects TLS version and cipher suite settings that would make every handshake fail.
+    /// Rejects misspelled cipher suites, and settings that would make every handshake fail.
     pub(super) fn validate(&self) -> Result<(), Error> {
         let refuse = |option, detail: String| Err(Error::Options { option, detail });
         if self.min > self.max {
@@ -52,12 +72,14 @@ impl TlsVersions {
             let detail = "cipher suites cannot be configured when only TLS 1.3 is enabled";
             return refuse("cipher_suites", detail.to_owned());
         }
-        match self.unknown_cipher_suites().as_slice() {
-            unknown if unknown.len() == self.cipher_suites.len() => {
-                refuse("cipher_suites", format!("none is supported: {}", unknown.join(", ")))
-            }
-            _ => Ok(()),
+        let unknown = self.unknown_cipher_suites();
+        if let Some(name) = unknown.iter().find(|name| !WEAK_SUITES.contains(name)) {
+            return refuse("cipher_suites", format!("{name} is not a cipher suite"));
         }
+        if unknown.len() == self.cipher_suites.len() {
+            return refuse("cipher_suites", format!("none is supported: {}", unknown.join(", ")));
+        }
+        Ok(())
     }
 
     /// Returns the configured cipher suites that are unsupported, which includes all known-weak suites.
@@ -121,6 +143,7 @@ mod tests {
         versions(&[KNOWN, WEAK]).validate().unwrap();
         let refused = |versions: TlsVersions| versions.validate().unwrap_err().to_string();
         assert!(refused(versions(&[WEAK])).ends_with(WEAK));
+        assert!(refused(versions(&[KNOWN, "TLS_MISSPELLED"])).contains("TLS_MISSPELLED is not"));
         assert!(refused(TlsVersions { min: TlsVersion::V13, ..versions(&[KNOWN]) }).contains("only TLS 1.3"));
         let nothing = TlsVersions { min: TlsVersion::V13, max: TlsVersion::V12, ..TlsVersions::default() };
         assert!(refused(nothing).contains("exceeds the maximum"));

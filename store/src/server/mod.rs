@@ -71,7 +71,8 @@ impl Server {
     /// cluster rejects this member.
     #[boxed]
     pub async fn start(options: Options) -> Result<Self, Error> {
-        if options.members.len() > 1 && options.listen_peer.is_empty() {
+        if options.members.len() > 1 && options.listen_peer.is_empty() && options.listen_peer_plain.is_empty()
+        {
             let detail =
                 "must be set so that peers can reach this member, unless `start_on` is used".to_owned();
             return Err(Error::Options { option: "listen_peer", detail });
@@ -131,7 +132,8 @@ impl Server {
         };
         let identity = successor.as_ref().map_or(identity, |successor| successor.identity);
         // A member whose caller serves the peer routes cannot catch up before this function returns.
-        let awaits_vote = successor.is_some_and(|new| new.will_vote) && !listeners.peer.is_empty();
+        let serves_peers = !listeners.peer.is_empty() || !options.listen_peer_plain.is_empty();
+        let awaits_vote = successor.is_some_and(|new| new.will_vote) && serves_peers;
         // If this member's ID is not the one derived for an initial member, an existing cluster assigned it.
         let has_bootstrapped = may_found && bootstrap::is_founder(&options, &identity);
         let peer_tls = peer_certificates.as_ref().map(|certificates| certificates.for_peers());

@@ -1,5 +1,7 @@
 //! etcd's Auth service: logging in, and managing users and roles.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use proto::etcd::{authpb, etcdserverpb as pb};
 use store_client::{Denial, Error};
@@ -155,12 +157,18 @@ impl pb::auth_server::Auth for Api {
         &self,
         mut request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> GrpcResult<pb::AuthUserChangePasswordResponse> {
-        let pb::AuthUserChangePasswordRequest { name, password, .. } = std::mem::take(request.get_mut());
+        let pb::AuthUserChangePasswordRequest { name, password, hashed_password } =
+            std::mem::take(request.get_mut());
         let api = self.authorize(&request, Allow::Root).await?;
-        // An empty password disables password login for this user.
-        let password =
-            if password.is_empty() { format!("{:032x}", rand::random::<u128>()) } else { password };
-        let password = api.hash(password).await?;
+        let password = if !password.is_empty() {
+            api.hash(password).await?
+        } else if hashed_password.is_empty() {
+            // An empty password disables password login for this user.
+            api.hash(format!("{:032x}", rand::random::<u128>())).await?
+        } else {
+            let hash = STANDARD.decode(hashed_password).ok().and_then(|hash| PasswordHash::from_etcd(&hash));
+            hash.ok_or_else(|| error::denied(Denial::InvalidManagement))?
+        };
         let change = Change::UserPassword { name, password };
         api.handle.auth().change(change).await.map_err(error::status)?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header: self.header_now() }))

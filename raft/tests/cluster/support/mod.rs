@@ -202,6 +202,7 @@ pub fn our_keys() -> PeerTls {
         ca_pem: include_bytes!("keys/ours-ca.pem").to_vec(),
         cert_pem: include_bytes!("keys/ours-cert.pem").to_vec(),
         key_pem: include_bytes!("keys/ours-key.pem").to_vec(),
+        insecure_skip_verify: false,
     }
 }
 
@@ -211,6 +212,7 @@ pub fn foreign_keys() -> PeerTls {
         ca_pem: include_bytes!("keys/theirs-ca.pem").to_vec(),
         cert_pem: include_bytes!("keys/theirs-cert.pem").to_vec(),
         key_pem: include_bytes!("keys/theirs-key.pem").to_vec(),
+        insecure_skip_verify: false,
     }
 }
 

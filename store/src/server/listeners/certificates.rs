@@ -2,7 +2,7 @@
 //!
 //! As in etcd, each handshake checks the files, so certificate rotation needs no restart. Open connections
 //! keep their certificate. If the new files are invalid, the error is logged once and the old certificate
-//! stays in use.
+//! stays in use. A valid revocation list takes effect even then.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,10 +34,16 @@ pub struct Certificates {
     /// The initial certificate and the files to reload.
     options: Tls,
     versions: TlsVersions,
-    /// The result of the last read of the certificate files, even if their content was invalid.
-    last_read: Mutex<Result<Tls, String>>,
+    state: Mutex<State>,
     server: ArcSwap<ServerConfig>,
     peers: watch::Sender<PeerTls>,
+}
+
+struct State {
+    /// The result of the last read of the certificate files, even if their content was invalid.
+    last_read: Result<Tls, String>,
+    /// The content from which the listeners' configuration was built.
+    in_use: Tls,
 }
 
 impl Certificates {
@@ -47,7 +53,7 @@ impl Certificates {
         Ok(Arc::new(Self {
             options: tls.clone(),
             versions: versions.clone(),
-            last_read: Mutex::new(Ok(tls.clone())),
+            state: Mutex::new(State { last_read: Ok(tls.clone()), in_use: tls.clone() }),
             server: ArcSwap::from(server),
             peers: watch::Sender::new(tls.for_peers()),
         }))
@@ -90,17 +96,34 @@ impl Certificates {
 
     /// Reloads the certificate files. An error is reported only once until the files change.
     fn renew(&self) -> Result<Renewal, String> {
-        let Some(mut last_read) = self.last_read.try_lock_for(CERTIFICATE_RELOAD_TIMEOUT) else {
+        let Some(mut state) = self.state.try_lock_for(CERTIFICATE_RELOAD_TIMEOUT) else {
             return Ok(Renewal::Unchanged);
         };
+        let renewal = self.renew_all(&mut state);
+        // An invalid certificate, key or CA file must not delay a revocation.
+        if state.last_read.as_ref() != Ok(&state.in_use)
+            && let Some(crl) =
+                self.options.read_crl().filter(|crl| state.in_use.crl_pem.as_ref() != Some(crl))
+        {
+            let tls = Tls { crl_pem: Some(crl), ..state.in_use.clone() };
+            if let Ok(config) = server_config(&tls, &self.versions) {
+                self.server.store(config);
+                state.in_use = tls;
+            }
+        }
+        renewal
+    }
+
+    fn renew_all(&self, state: &mut State) -> Result<Renewal, String> {
         let found = self.options.read();
-        if *last_read == found {
+        if state.last_read == found {
             return Ok(Renewal::Unchanged);
         }
-        *last_read = found.clone();
+        state.last_read = found.clone();
         let tls = found?;
         self.server.store(server_config(&tls, &self.versions)?);
         self.peers.send_replace(tls.for_peers());
+        state.in_use = tls;
         Ok(Renewal::Renewed)
     }
 
@@ -234,5 +257,54 @@ mod tests {
         write();
         assert_eq!(certificates.renew(), Ok(Renewal::Renewed));
         assert!(!Arc::ptr_eq(&first, &certificates.server.load()));
+    }
+
+    #[test]
+    fn a_revocation_list_is_reloaded_while_the_key_is_missing() {
+        let directory = tempfile::tempdir().unwrap();
+        let [cert, key, crl] = ["cert", "key", "crl"].map(|name| directory.path().join(name));
+        let own = key_pair::self_signed("localhost").unwrap();
+        std::fs::write(&cert, own.cert.pem()).unwrap();
+        std::fs::write(&key, own.signing_key.serialize_pem()).unwrap();
+        let issuer = rcgen::Issuer::new(rcgen::CertificateParams::default(), own.signing_key);
+        let publish = |number: u64| {
+            let list = rcgen::CertificateRevocationListParams {
+                this_update: rcgen::date_time_ymd(2020, 1, 1),
+                next_update: rcgen::date_time_ymd(2040, 1, 1),
+                crl_number: number.into(),
+                issuing_distribution_point: None,
+                revoked_certs: Vec::new(),
+                key_identifier_method: rcgen::KeyIdMethod::Sha256,
+            };
+            std::fs::write(&crl, list.signed_by(&issuer).unwrap().der()).unwrap();
+        };
+        publish(1);
+        let files = TlsFiles { cert: cert.clone(), key: key.clone(), ca: Some(cert), crl: Some(crl.clone()) };
+        let certificates =
+            Certificates::new(&Tls::from_files(files).unwrap(), &TlsVersions::default()).unwrap();
+        let first = certificates.server.load_full();
+        std::fs::remove_file(key).unwrap();
+        assert!(certificates.renew().is_err());
+        assert!(Arc::ptr_eq(&first, &certificates.server.load()));
+        publish(2);
+        assert_eq!(certificates.renew(), Ok(Renewal::Unchanged));
+        assert!(!Arc::ptr_eq(&first, &certificates.server.load()));
+    }
+
+    #[tokio::test]
+    async fn only_insecure_peers_accept_an_unknown_certificate() {
+        let generated = || Tls::insecure_self_signed().unwrap();
+        let certificates = Certificates::new(&generated(), &TlsVersions::default()).unwrap();
+        for (tls, expected) in [
+            (generated(), true),
+            (Tls { is_insecure: false, ..generated() }, false),
+            (Tls { ca_pem: Some(generated().cert_pem), ..generated() }, false),
+        ] {
+            let (here, there) = tokio::io::duplex(64 << 10);
+            let accept = TlsAcceptor::from(certificates.for_handshake().await).accept(there);
+            let connector = TlsConnector::from(Arc::new(tls.for_peers().trust().anonymous()));
+            let (_, client) = tokio::join!(accept, connector.connect("localhost".try_into().unwrap(), here));
+            assert_eq!(client.is_ok(), expected);
+        }
     }
 }

@@ -4,7 +4,7 @@ use http_client::tls::{ClientVerifier, Leaf};
 use rustls::pki_types::ServerName;
 
 use crate::options::AllowedClients;
-use crate::x509::common_name;
+use crate::x509::{common_name, has_dns_name};
 
 /// Makes `verifier` reject certificates that do not match the allowlist `allowed`.
 pub(crate) fn restrict(verifier: ClientVerifier, allowed: &AllowedClients) -> Result<ClientVerifier, String> {
@@ -15,11 +15,15 @@ pub(crate) fn restrict(verifier: ClientVerifier, allowed: &AllowedClients) -> Re
         ServerName::try_from(host.clone())
             .map_err(|_| format!("{host:?} is neither a host name nor an IP address"))
     };
-    let hosts: Vec<_> = allowed.hosts.iter().map(host).collect::<Result<_, _>>()?;
+    // As in Go, a wildcard is not expanded: it matches certificates that have the same wildcard.
+    let (wildcards, hosts): (Vec<_>, Vec<_>) =
+        allowed.hosts.iter().cloned().partition(|host| host.starts_with("*."));
+    let hosts: Vec<_> = hosts.iter().map(host).collect::<Result<_, _>>()?;
     let common_names = allowed.common_names.clone();
     Ok(verifier.with_filter(move |certificate| {
         let has_host = |leaf: Leaf<'_>| hosts.iter().any(|host| leaf.verify_name(host).is_ok());
         common_name(certificate).is_some_and(|name| common_names.contains(&name))
+            || wildcards.iter().any(|wildcard| has_dns_name(certificate, wildcard))
             || Leaf::parse(certificate).is_ok_and(has_host)
     }))
 }
@@ -70,6 +74,9 @@ mod tests {
         ] {
             assert_eq!([&anybody, &members, &hosts].map(|allowed| accepts(allowed, certificate)), expected);
         }
+        let wildcard = AllowedClients { hosts: names(&["*.b.example"]), ..AllowedClients::default() };
+        assert!(accepts(&wildcard, &issue(&ours, "any", "*.b.example")));
+        assert!(!accepts(&wildcard, &issue(&ours, "one", "one.b.example")));
         let nowhere = AllowedClients { hosts: names(&["no host"]), ..AllowedClients::default() };
         assert!(restrict(all(), &nowhere).unwrap_err().contains("no host"));
     }

@@ -13,11 +13,13 @@ mod transport;
 mod write_buffer;
 
 use std::io;
-use std::net::{SocketAddr, TcpListener as StdListener};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener as StdListener};
 use std::sync::Arc;
 use std::time::Duration;
 
 use listener::{Limits, Listener, Pool, WhenFull};
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::net::{self, AddressFamily, SocketType, sockopt};
 use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -30,11 +32,14 @@ use crate::Error;
 use crate::limits::{METRICS_STREAMS_MAX, PEER_CONNECTIONS_MAX, PEER_FILES_DIVISOR};
 use crate::member::background::Tasks;
 use crate::options::Options;
+use crate::process::log_throttle::LogThrottle;
 use crate::service::Router;
 use certificates::Certificates;
 use connection::Connection;
 use transport::{PeerInfo, Transport};
 use write_buffer::WriteBuffer;
+
+static FAILED_HANDSHAKES: LogThrottle = LogThrottle::new();
 
 /// Bound listening sockets.
 #[derive(Debug, Default)]
@@ -53,8 +58,26 @@ impl Listeners {
 }
 
 fn bind(addresses: &[SocketAddr]) -> Result<Vec<StdListener>, Error> {
-    let bind = |&address| StdListener::bind(address).map_err(|source| Error::Listen { address, source });
+    let bind = |&address| bind_one(address).map_err(|source| Error::Listen { address, source });
     addresses.iter().map(bind).collect()
+}
+
+/// Binds an address. `[::]` accepts both IP families whatever the system's default is, or only IPv4 on a
+/// system without IPv6.
+fn bind_one(address: SocketAddr) -> io::Result<StdListener> {
+    if address.ip() != Ipv6Addr::UNSPECIFIED {
+        return StdListener::bind(address);
+    }
+    let Ok(socket) = net::socket(AddressFamily::INET6, SocketType::STREAM, None) else {
+        return StdListener::bind((Ipv4Addr::UNSPECIFIED, address.port()));
+    };
+    fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    sockopt::set_ipv6_v6only(&socket, false)?;
+    net::bind(&socket, &address)?;
+    // The kernel reduces the backlog to its own limit.
+    net::listen(&socket, i32::MAX)?;
+    Ok(socket.into())
 }
 
 /// The services and configuration for all listeners.
@@ -92,8 +115,10 @@ impl Setup<'_> {
         let (metrics_plain, metrics_tls) =
             (bind(&options.listen_metrics)?, bind(&options.listen_metrics_tls)?);
         let streams_max = options.streams_max;
+        let (peer_plain, peer_pool) = (bind(&options.listen_peer_plain)?, few());
         let kinds = [
-            (listeners.peer, peers, peer_certificates, few(), streams_max, peers_stop),
+            (peer_plain, peers.clone(), None, peer_pool.clone(), streams_max, peers_stop.clone()),
+            (listeners.peer, peers, peer_certificates, peer_pool, streams_max, peers_stop),
             (metrics_plain, metrics.clone(), None, few(), METRICS_STREAMS_MAX, stop.clone()),
             (metrics_tls, metrics, client_certificates.clone(), few(), METRICS_STREAMS_MAX, stop.clone()),
             (client_plain, clients.clone(), None, many.clone(), streams_max, stop.clone()),
@@ -177,13 +202,13 @@ impl Port {
     /// Serves until stopped. Then drops connections rather than draining them, because watches never finish.
     async fn serve(self, handshake: impl Handshake) -> Result<(), Error> {
         let Self { listener, transport, router, first_request_max, stop } = self;
-        let serve = move |listener::Connection { stream, permit, .. }| {
+        let serve = move |listener::Connection { stream, remote, permit }| {
             let (transport, router, handshake) = (transport.clone(), router.clone(), handshake.clone());
             let deadline = Instant::now() + first_request_max;
             async move {
                 let (stream, peer) = match timeout_at(deadline, handshake.accept(stream)).await {
                     Ok(Ok(accepted)) => accepted,
-                    Ok(Err(error)) => return tracing::debug!(%error, "a handshake failed"),
+                    Ok(Err(error)) => return log_failed_handshake(remote, &error),
                     Err(_elapsed) => return,
                 };
                 let stream = WriteBuffer::new(Connection::new(stream, permit, deadline));
@@ -192,5 +217,29 @@ impl Port {
         };
         listener.serve(stop.cancelled(), serve).await;
         Ok(())
+    }
+}
+
+/// Warns of a failed handshake, unless the client just closed the connection, as TCP health checks do.
+fn log_failed_handshake(remote: SocketAddr, error: &io::Error) {
+    let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
+    // rustls reports all protocol and certificate errors with this kind.
+    if error.kind() == io::ErrorKind::InvalidData
+        && let Some(left_out) = FAILED_HANDSHAKES.pass()
+    {
+        tracing::warn!(%remote, %error, left_out, "a TLS handshake failed");
+    } else {
+        tracing::debug!(%remote, %error, "a TLS handshake failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ipv6_wildcard_accepts_ipv4() {
+        let listener = bind_one((Ipv6Addr::UNSPECIFIED, 0).into()).unwrap();
+        std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, listener.local_addr().unwrap().port())).unwrap();
     }
 }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use proto::etcd::authpb;
 use proto::etcd::etcdserverpb as pb;
 use proto::etcd::etcdserverpb::auth_client::AuthClient;
@@ -177,4 +179,28 @@ async fn a_flood_of_logins_does_not_hold_up_others() {
         }
     }
     assert!(failed > 0 && too_many > 0, "{failed} failed, {too_many} were sent away");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_tokens_no_password_logs_in() {
+    let options = cheap(Options::in_memory()).configure(|it| it.auth_token = store::TokenKind::Disabled);
+    let store = Store::start_with(options).await;
+    super::enable(&store.anonymous().await, &[]).await;
+    let refused = login(store.anonymous().await, "root", "root").await.unwrap_err();
+    assert!(refused.message().contains("authentication failed"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_password_can_be_changed_to_a_bcrypt_hash() {
+    let store = Store::start().await;
+    let mut auth = AuthClient::new(store.with_users(&[("ann", &[])]).await);
+    let request = |hashed_password: &str| pb::AuthUserChangePasswordRequest {
+        name: "ann".into(),
+        password: String::new(),
+        hashed_password: hashed_password.to_owned(),
+    };
+    auth.user_change_password(request("no hash")).await.unwrap_err();
+    let hash = STANDARD.encode("$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga");
+    auth.user_change_password(request(&hash)).await.unwrap();
+    login(store.anonymous().await, "ann", "allmine").await.unwrap();
 }
