@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use anyhow::Context;
 use clap::{CommandFactory, Parser};
@@ -26,9 +27,14 @@ static ALLOCATOR_OPTIONS: &[u8; 10] = b"thp:never\0";
 /// package.
 const NAME: &str = "kontiki-store";
 
+/// The text of `--version`. Scripts that were written for etcd parse the second line.
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    format!("{}\netcd Version: {}", env!("CARGO_PKG_VERSION"), store::service::ETCD_VERSION)
+});
+
 /// A replicated key-value store with watch streams and the etcd v3 API.
 #[derive(Parser)]
-#[command(name = NAME, version, args_conflicts_with_subcommands = true)]
+#[command(name = NAME, version = VERSION.as_str(), args_conflicts_with_subcommands = true)]
 struct Command {
     #[command(flatten)]
     flags: store_ctl::serve::Flags,

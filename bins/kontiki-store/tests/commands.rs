@@ -144,9 +144,9 @@ async fn a_member_with_blocked_stderr_serves_and_stops() {
 async fn the_last_lines_of_a_log_are_written_without_colours() {
     let (directory, client) = (tempfile::tempdir().unwrap(), format!("http://{}", free()));
     let mut member = lone_member(&client, directory.path());
-    let refused = member.env("ETCD_AUTO_TLS", "true").output().unwrap();
+    let refused = member.env("ETCD_UNSAFE_NO_FSYNC", "true").output().unwrap();
     let stderr = String::from_utf8(refused.stderr).unwrap();
-    assert!(stderr.starts_with("Error: ") && stderr.contains("auto-tls"), "{stderr}");
+    assert!(stderr.starts_with("Error: ") && stderr.contains("unsafe-no-fsync"), "{stderr}");
 
     let mut member = lone_member(&client, directory.path());
     member.args(["--enable-pprof"]).stderr(Stdio::piped());
@@ -241,7 +241,7 @@ async fn a_member_on_one_core_serves_watches_and_stops() {
 #[tokio::test]
 async fn the_binary_reports_its_name_and_version() {
     let version = env!("CARGO_PKG_VERSION");
-    assert_eq!(run("", "--version", "").await.0, format!("kontiki-store {version}\n"));
+    assert_eq!(run("", "--version", "").await.0, format!("kontiki-store {version}\netcd Version: 3.6.0\n"));
     let expected = format!("kontiki-store version: {version}\nAPI version: 3.6\n");
     assert_eq!(run("", "version", "").await.0, expected);
 }

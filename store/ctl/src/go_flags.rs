@@ -9,6 +9,7 @@
 //! | `--name a --name b` | a repeated flag: the last value wins |
 //! | `--prefix=true` | an explicit value for a boolean flag |
 //! | `ETCD_SNAPSHOT_COUNT=` | an empty environment variable, treated as unset |
+//! | `--cert-file=` | an empty server flag, treated as unset |
 
 use std::collections::VecDeque;
 use std::ffi::{OsStr, OsString};
@@ -19,11 +20,22 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, Parser, Subcommand as _};
 use crate::commands::GlobalFlags;
 use crate::error::BAD_FORMAT_EXIT_CODE;
 
+/// The server flags for which an empty value does not mean the default.
+const MEANINGFUL_IF_EMPTY: [&str; 3] = ["auth-token", "initial-cluster-token", "listen-client-urls"];
+
+/// The variables for the former names of flags. clap reads no variable for an alias.
+const FORMER_VARIABLES: [&str; 4] = [
+    "ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME",
+    "ETCD_EXPERIMENTAL_WARNING_APPLY_DURATION",
+    "ETCD_EXPERIMENTAL_WARNING_UNARY_REQUEST_DURATION",
+    "ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL",
+];
+
 /// Parses the process's arguments. On an error or a help request, prints the message and exits.
 pub fn parse<P: Parser>() -> P {
     let mut program = without_empty_variables(P::command());
     let words = std::env::args_os().map(|word| with_two_dashes(&program, word));
-    let words = move_global_flags_behind_command(&program, words);
+    let words = without_empty_flags(&program, move_global_flags_behind_command(&program, words));
     let parsed = parse_words(&program, &words).and_then(|mut matches| P::from_arg_matches_mut(&mut matches));
     parsed.unwrap_or_else(|error| {
         let error = with_new_place(&program, error).format(&mut program);
@@ -84,14 +96,56 @@ fn with_new_place(program: &Command, mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// Makes a program ignore environment variables that are empty, as etcd does.
+/// Makes a program ignore environment variables that are empty, and fall back to their former names, as etcd
+/// does.
 pub fn without_empty_variables(program: Command) -> Command {
-    let is_empty = |flag: &Arg| {
-        flag.get_env().is_some_and(|name| std::env::var_os(name).is_some_and(|value| value.is_empty()))
+    let adapt = |flag: Arg| {
+        let Some(name) = flag.get_env() else { return flag };
+        let value = std::env::var_os(name);
+        if value.as_ref().is_some_and(|value| !value.is_empty()) {
+            return flag;
+        }
+        let is_set = |former: &&str| std::env::var_os(former).is_some_and(|value| !value.is_empty());
+        match former_variable(name).filter(is_set) {
+            None if value.is_none() => flag,
+            None => flag.env(None::<&'static str>),
+            Some(former) => flag.env(former),
+        }
     };
-    program
-        .mut_args(|flag| if is_empty(&flag) { flag.env(None::<&'static str>) } else { flag })
-        .mut_subcommands(without_empty_variables)
+    program.mut_args(adapt).mut_subcommands(without_empty_variables)
+}
+
+fn former_variable(name: &OsStr) -> Option<&'static str> {
+    let name = name.to_str()?.strip_prefix("ETCD_")?;
+    FORMER_VARIABLES.into_iter().find(|former| former.strip_prefix("ETCD_EXPERIMENTAL_") == Some(name))
+}
+
+/// Removes the server flags whose last value is empty. The arguments of subcommands are not changed.
+fn without_empty_flags(program: &Command, words: Vec<OsString>) -> Vec<OsString> {
+    let (member, start) = match program.find_subcommand("store") {
+        Some(store) if words.get(1).is_some_and(|word| word == "store") => (store, 2),
+        Some(_) => return words,
+        None => (program, 1),
+    };
+    let mut rest = words.into_iter().peekable();
+    let command: Vec<_> = rest.by_ref().take(start).collect();
+    let mut kept: Vec<(&Arg, OsString)> = Vec::new();
+    while let Some(found) = rest.peek().and_then(|word| flag(member, word))
+        && let Some(word) = rest.next()
+    {
+        let value =
+            rest.next_if(|next| takes_next_word(found, &word) && !next.to_string_lossy().starts_with('-'));
+        let is_empty = match &value {
+            Some(value) => value.is_empty(),
+            None => word.to_string_lossy().split_once('=').is_some_and(|(_, value)| value.is_empty()),
+        };
+        if is_empty && !found.get_long().is_some_and(|name| MEANINGFUL_IF_EMPTY.contains(&name)) {
+            kept.retain(|(earlier, _)| earlier.get_id() != found.get_id());
+        } else {
+            kept.extend([word].into_iter().chain(value).map(|word| (found, word)));
+        }
+    }
+    command.into_iter().chain(kept.into_iter().map(|(_, word)| word)).chain(rest).collect()
 }
 
 /// Declares a flag that may stand alone or have a value, as in `--flag=false`.
@@ -111,7 +165,7 @@ impl GoBoolean for Arg {
 }
 
 /// Parses a boolean in any spelling that Go accepts.
-fn boolean(text: &str) -> Result<bool, String> {
+pub(crate) fn boolean(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
@@ -178,8 +232,9 @@ fn flag<'a>(command: &'a Command, word: &OsStr) -> Option<&'a Arg> {
     match word.strip_prefix("--") {
         Some(long) => {
             let name = long.split_once('=').map_or(long, |(name, _)| name);
-            let has_name =
-                |flag: &&Arg| flag.get_long_and_visible_aliases().is_some_and(|all| all.contains(&name));
+            let has_name = |flag: &&Arg| {
+                flag.get_long() == Some(name) || flag.get_all_aliases().is_some_and(|all| all.contains(&name))
+            };
             command.get_arguments().find(has_name)
         }
         None => {
@@ -285,6 +340,31 @@ mod tests {
             ("kontiki --endpoints", "kontiki --endpoints"),
         ] {
             assert_eq!(moved(line), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn empty_server_flags_are_unset() {
+        let program = crate::serve::Flags::augment_args(Command::new("s"));
+        for (line, expected) in [
+            ("s,--cert-file=,--key-file,,--name,a", "s,--name,a"),
+            ("s,--data-dir,d,--pre-vote,--data-dir=", "s,--pre-vote"),
+            ("s,--experimental-corrupt-check-time=1s,--cert-file=", "s,--experimental-corrupt-check-time=1s"),
+            ("s,--auth-token=,--initial-cluster-token,", "s,--auth-token=,--initial-cluster-token,"),
+            ("s,put,--name=,", "s,put,--name=,"),
+        ] {
+            let words = without_empty_flags(&program, line.split(',').map(OsString::from).collect());
+            assert_eq!(words.join(OsStr::new(",")), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn renamed_flags_keep_their_former_variables() {
+        let program = crate::serve::Flags::augment_args(Command::new("s"));
+        for flag in program.get_arguments() {
+            let alias = flag.get_all_aliases().and_then(|all| all.first().copied());
+            let expected = alias.map(|alias| format!("ETCD_{}", alias.replace('-', "_").to_uppercase()));
+            assert_eq!(flag.get_env().and_then(former_variable), expected.as_deref());
         }
     }
 }

@@ -33,7 +33,8 @@ pub fn parse(text: &str) -> Result<TokenKind, Error> {
         read.transpose()
     };
     let kind = match kind {
-        "simple" | "" => TokenKind::Simple,
+        "" => TokenKind::Disabled,
+        "simple" => TokenKind::Simple,
         "jwt" => {
             let ttl_s = match settings.remove("ttl") {
                 None | Some("") => TTL_S,

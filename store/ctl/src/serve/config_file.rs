@@ -7,7 +7,7 @@ use clap::{CommandFactory, FromArgMatches};
 use serde_json::Value;
 use store::Error;
 
-use super::{Flags, advertised_address, refuse};
+use super::{Flags, advertised_address, refuse, urls};
 use crate::go_flags::without_empty_variables;
 
 /// The TLS sections and the flag prefix for their fields.
@@ -25,7 +25,8 @@ const DURATIONS: [&str; 6] = [
 ];
 
 /// TLS fields whose flag has a different name, as (section, field, flag).
-const RENAMED: [(&str, &str, &str); 5] = [
+const RENAMED: [(&str, &str, &str); 6] = [
+    ("client-transport-security", "allowed-cn", "client-cert-allowed-cn"),
     ("client-transport-security", "crl-file", "client-crl-file"),
     ("client-transport-security", "allowed-hostname", "client-cert-allowed-hostname"),
     ("client-transport-security", "skip-client-san-verification", "peer-skip-client-san-verification"),
@@ -57,8 +58,11 @@ pub fn read(path: &Path) -> Result<Flags, Error> {
     if flags.advertise_client_urls.is_empty() {
         // As in etcd, a wildcard listen URL without an advertise URL is an error on the command line but not
         // in a file.
-        flags.advertise_client_urls =
-            flags.listen_client_urls.iter().map(|url| advertised_address::advertised(url)).collect();
+        flags.advertise_client_urls = flags
+            .listen_client_urls
+            .iter()
+            .map(|url| advertised_address::advertised(&urls::normalize(url)))
+            .collect();
     }
     Ok(flags)
 }
@@ -126,8 +130,9 @@ fn argument(flag: &str, value: Value) -> Result<Option<String>, String> {
         Value::Array(values) => values.into_iter().map(text).collect::<Result<Vec<_>, _>>()?.join(","),
         one => text(one)?,
     };
-    // Treat empty values as unset. etcd's sample file lists all keys, mostly empty.
-    Ok((!value.is_empty()).then(|| format!("--{flag}={value}")))
+    // Treat empty values as unset. etcd's sample file lists all keys, mostly empty. An empty token
+    // type is the exception, because it disables password logins.
+    Ok((!value.is_empty() || flag == "auth-token").then(|| format!("--{flag}={value}")))
 }
 
 #[cfg(test)]
@@ -279,5 +284,13 @@ tls-max-version: 'TLS1.3'
             let error = written(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn access_restrictions_are_read() {
+        let text = "auth-token: ''\nclient-transport-security: {trusted-ca-file: t, allowed-cn: [a, b]}";
+        let flags = written(text).unwrap();
+        assert_eq!(flags.client_cert_allowed_cn, ["a", "b"]);
+        assert_eq!(flags.options().unwrap().auth_token, store::TokenKind::Disabled);
     }
 }

@@ -1,7 +1,6 @@
 //! A member's server flags and their conversion to store [`Options`].
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,8 +12,14 @@ use store::{
 };
 use store_client::limits::{TXN_BYTES_MAX, TXN_OPS_MAX};
 
-use super::{IgnoredFlags, advertised_address, auth_token, config_file, refuse};
+use super::{IgnoredFlags, advertised_address, auth_token, config_file, refuse, urls};
 use crate::go_flags::GoBoolean as _;
+
+/// The peer URL that etcd listens on and advertises by default.
+const DEFAULT_PEER_URL: &str = "http://localhost:2380";
+
+/// The highest `--bcrypt-cost` that etcd accepts.
+const BCRYPT_COST_MAX: u64 = 31;
 
 /// Runs one member of a replicated key-value store that speaks the etcd v3 API.
 #[derive(Clone, Debug, clap::Args)]
@@ -52,7 +57,7 @@ pub struct Flags {
         env = "ETCD_LISTEN_PEER_URLS",
         value_delimiter = ',',
         action = ArgAction::Set,
-        default_value = "http://localhost:2380"
+        default_value = DEFAULT_PEER_URL
     )]
     pub listen_peer_urls: Vec<String>,
     /// URLs that serve only /metrics and /health, separated by commas; https uses --cert-file.
@@ -174,7 +179,7 @@ pub struct Flags {
     #[arg(long, env = "ETCD_CLIENT_CERT_AUTH", go_boolean = false)]
     pub client_cert_auth: bool,
     /// Type of authentication tokens: simple, or
-    /// jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=10m.
+    /// jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=10m. An empty value disables password logins.
     #[arg(long, env = "ETCD_AUTH_TOKEN", default_value = "simple")]
     pub auth_token: String,
     /// Seconds for which a simple token is valid after its last use.
@@ -182,14 +187,23 @@ pub struct Flags {
     pub auth_token_ttl: u64,
     /// Cost of password hashing, 4 to 24; each step doubles it. (Passwords are hashed with PBKDF2, not
     /// bcrypt.)
-    #[arg(long, env = "ETCD_BCRYPT_COST", default_value_t = password::COST_DEFAULT)]
-    pub bcrypt_cost: u8,
+    #[arg(long, env = "ETCD_BCRYPT_COST", default_value_t = u64::from(password::COST_DEFAULT))]
+    pub bcrypt_cost: u64,
     /// Certificate revocation list for clients (PEM file).
-    #[arg(long, env = "ETCD_CLIENT_CRL_FILE", requires = "trusted_ca_file")]
+    #[arg(long, env = "ETCD_CLIENT_CRL_FILE")]
     pub client_crl_file: Option<PathBuf>,
     /// Allowed hostnames or IP addresses. A client certificate must be valid for at least one.
     #[arg(long, env = "ETCD_CLIENT_CERT_ALLOWED_HOSTNAME", value_delimiter = ',', requires = "trusted_ca_file", action = ArgAction::Set)]
     pub client_cert_allowed_hostname: Vec<String>,
+    /// Allowed common names for client certificates. etcd has this setting only in its configuration file.
+    #[arg(long, hide = true, value_delimiter = ',', requires = "trusted_ca_file", conflicts_with = "client_cert_allowed_hostname", action = ArgAction::Set)]
+    pub client_cert_allowed_cn: Vec<String>,
+    /// Without --cert-file, serve clients with a self-signed certificate.
+    #[arg(long, hide = true, env = "ETCD_AUTO_TLS", go_boolean = false)]
+    pub auto_tls: bool,
+    /// Without --peer-cert-file, encrypt peer connections but do not authenticate peers.
+    #[arg(long, hide = true, env = "ETCD_PEER_AUTO_TLS", go_boolean = false)]
+    pub peer_auto_tls: bool,
     /// Peer certificate (PEM file).
     #[arg(long, env = "ETCD_PEER_CERT_FILE", requires_all = ["peer_key_file", "peer_trusted_ca_file"])]
     pub peer_cert_file: Option<PathBuf>,
@@ -256,92 +270,61 @@ impl Flags {
         self.log_format == "json"
     }
 
-    /// Warnings about limits that are set higher than the store allows.
-    pub(super) fn limits_exceeded(&self) -> Vec<String> {
-        let warning = |flag: &str, requested: usize, max: usize| {
+    /// Warnings about values that are replaced, and about settings that protect less than they seem to.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let limit = |flag: &str, requested: usize, max: usize| {
             (requested > max).then(|| format!("--{flag}={requested}: the store enforces a maximum of {max}"))
         };
+        let when = |applies: bool, warning: &str| applies.then(|| warning.to_owned());
+        let cost = self.password_cost();
+        let has_plain_peers = self.listen_peer_urls.iter().any(|url| !urls::is_tls(&urls::normalize(url)));
         let warnings = [
-            warning("max-request-bytes", self.max_request_bytes, TXN_BYTES_MAX),
-            warning("max-txn-ops", self.max_txn_ops, TXN_OPS_MAX),
+            limit("max-request-bytes", self.max_request_bytes, TXN_BYTES_MAX),
+            limit("max-txn-ops", self.max_txn_ops, TXN_OPS_MAX),
+            when(
+                u64::from(cost) != self.bcrypt_cost,
+                &format!("--bcrypt-cost is out of range: using {cost}"),
+            ),
+            when(self.auth_token_ttl == 0, "--auth-token-ttl is 0: using the default"),
+            when(
+                self.lacks_client_ca(),
+                "--client-cert-auth and --client-crl-file have no effect without --trusted-ca-file and https://",
+            ),
+            when(
+                self.peer_auto_tls && self.peer_cert_file.is_none(),
+                "--peer-auto-tls: peers are not authenticated",
+            ),
+            when(
+                self.peer_cert_file.is_some() && has_plain_peers,
+                "--listen-peer-urls: peers that connect to an http:// URL are not authenticated",
+            ),
         ];
         warnings.into_iter().flatten().collect()
     }
 
     /// Converts the flags to store options, reading the key and certificate files.
     pub fn options(&self) -> Result<Options, Error> {
-        if self.client_cert_auth && self.trusted_ca_file.is_none() {
-            return Err(refuse(
-                "client-cert-auth",
-                "--trusted-ca-file is needed to verify client certificates",
-            ));
-        }
-        let peer_url = match (&self.initial_advertise_peer_urls, self.listen_peer_urls.first()) {
-            (Some(url), _) => url.trim_end_matches('/').to_owned(),
-            (None, Some(url)) => advertised_address::advertised(url.trim_end_matches('/')),
-            (None, None) => return Err(refuse("listen-peer-urls", "at least one is needed")),
-        };
-        let client_urls = match self.advertise_client_urls.as_slice() {
-            [] if !self.listen_client_urls.iter().all(|url| advertised_address::is_advertisable(url)) => {
-                let why = "is required when --listen-client-urls has a wildcard address";
-                return Err(refuse("advertise-client-urls", why));
-            }
-            [] => self.listen_client_urls.clone(),
-            urls => urls.to_vec(),
-        };
-        let is_secure = |url: &String| url.starts_with("https://");
-        if self.cert_file.is_none() && self.listen_client_urls.iter().any(is_secure) {
-            return Err(refuse("listen-client-urls", "https:// needs --cert-file and --key-file"));
-        }
         let (history_window_s, history_revisions) = match self.auto_compaction_mode.as_str() {
             "revision" => (0, revisions(&self.auto_compaction_retention)?),
             _ => (seconds(&self.auto_compaction_retention)?, 0),
         };
-        if self.cert_file.is_none() && self.listen_metrics_urls.iter().any(is_secure) {
-            return Err(refuse("listen-metrics-urls", "https:// needs --cert-file and --key-file"));
-        }
-        let (metrics_tls, metrics): (Vec<_>, Vec<_>) =
-            self.listen_metrics_urls.iter().cloned().partition(is_secure);
-        // As with etcd, the scheme of a URL says whether it is served with TLS.
-        let (secure, plain): (Vec<_>, Vec<_>) = self
-            .listen_client_urls
-            .iter()
-            .cloned()
-            .partition(|url| self.cert_file.is_none() || is_secure(url));
         let mut options = Options::default();
         options.name = self.name.clone();
-        options.data_dir = self.data_dir.clone().unwrap_or_else(|| format!("{}.kontiki", self.name).into());
-        let members = initial_members(&self.initial_cluster, &self.name, &peer_url);
-        options.members = members.map_err(|why| refuse("initial-cluster", &why.to_string()))?;
+        options.data_dir = self.data_directory()?;
+        self.set_advertised_urls(&mut options)?;
+        self.set_certificates(&mut options)?;
+        self.set_listeners(&mut options)?;
         options.cluster_state = match self.initial_cluster_state.as_str() {
             "existing" => ClusterState::Existing,
             _ => ClusterState::New,
         };
         options.cluster_token = self.initial_cluster_token.clone();
-        options.peer_url = peer_url;
-        options.client_urls = client_urls;
-        options.listen_peer = addresses("listen-peer-urls", &self.listen_peer_urls)?;
-        options.listen_client = addresses("listen-client-urls", &secure)?;
-        options.listen_client_plain = addresses("listen-client-urls", &plain)?;
-        options.peer_tls = tls(
-            &self.peer_cert_file,
-            &self.peer_key_file,
-            self.peer_trusted_ca_file.as_deref(),
-            self.peer_crl_file.as_deref(),
-            allowed_clients(&self.peer_cert_allowed_cn, &self.peer_cert_allowed_hostname),
-        )?;
-        // As with etcd, clients must have a certificate as soon as --trusted-ca-file is given.
-        options.client_tls = tls(
-            &self.cert_file,
-            &self.key_file,
-            self.trusted_ca_file.as_deref(),
-            self.client_crl_file.as_deref(),
-            allowed_clients(&[], &self.client_cert_allowed_hostname),
-        )?;
         options.tls_versions = self.tls_versions()?;
         options.heartbeat_interval_ms = self.heartbeat_interval;
         options.election_timeout_ms = self.election_timeout;
-        options.snapshot_entries = self.snapshot_count;
+        if self.snapshot_count > 0 {
+            options.snapshot_entries = self.snapshot_count;
+        }
         options.replace_damaged = self.replace_damaged;
         options.backup_dir = self.backup_dir.clone();
         options.backup_interval_s = self.backup_interval.as_secs();
@@ -349,14 +332,14 @@ impl Flags {
         options.history_window_s = history_window_s;
         options.history_revisions = history_revisions;
         options.auth_token = auth_token::parse(&self.auth_token)?;
-        options.auth_token_ttl_s = self.auth_token_ttl;
-        options.bcrypt_cost = self.bcrypt_cost;
+        if self.auth_token_ttl > 0 {
+            options.auth_token_ttl_s = self.auth_token_ttl;
+        }
+        options.bcrypt_cost = self.password_cost();
         options.client_cert_names = self.client_cert_auth;
         options.txn_ops_max = self.max_txn_ops;
         options.request_bytes_max = self.max_request_bytes;
         options.gateway = self.enable_grpc_gateway;
-        options.listen_metrics = addresses("listen-metrics-urls", &metrics)?;
-        options.listen_metrics_tls = addresses("listen-metrics-urls", &metrics_tls)?;
         options.streams_max = self.max_concurrent_streams;
         options.connections_max = self.max_concurrent_connections;
         options.keepalive_interval_ms = milliseconds(self.grpc_keepalive_interval);
@@ -369,6 +352,129 @@ impl Flags {
         Ok(options)
     }
 
+    fn data_directory(&self) -> Result<PathBuf, Error> {
+        let [own, etcds] = ["kontiki", "etcd"].map(|suffix| PathBuf::from(format!("{}.{suffix}", self.name)));
+        match &self.data_dir {
+            Some(directory) => Ok(directory.clone()),
+            // The binary has replaced etcd's. An empty store would look like data loss to its clients.
+            None if etcds.exists() && !own.exists() => {
+                let why = format!(
+                    "{} is etcd's data directory; restore a snapshot of it, or name another directory",
+                    etcds.display()
+                );
+                Err(refuse("data-dir", &why))
+            }
+            None => Ok(own),
+        }
+    }
+
+    fn set_advertised_urls(&self, options: &mut Options) -> Result<(), Error> {
+        let flag = "initial-advertise-peer-urls";
+        let list: Vec<_> = self.initial_advertise_peer_urls.iter().flat_map(|list| list.split(',')).collect();
+        let given = urls::parse(flag, &list)?;
+        let listen_peer = urls::parse("listen-peer-urls", &self.listen_peer_urls)?;
+        let peer_url = match (given.as_slice(), listen_peer.first()) {
+            ([url], _) => url.clone(),
+            ([], Some(url)) => advertised_address::advertised(url),
+            ([], None) => return Err(refuse("listen-peer-urls", "at least one is needed")),
+            _ => return Err(refuse(flag, "a member can have only one peer URL")),
+        };
+        let members = initial_members(&self.initial_cluster, &self.name, &peer_url);
+        options.members = members.map_err(|why| refuse("initial-cluster", &why.to_string()))?;
+        // The other members derive this member's ID from the spelling in `--initial-cluster`.
+        let is_own = |listed: &&String| {
+            **listed == peer_url
+                || urls::resolve_alike(listed, &peer_url)
+                || given.is_empty() && urls::resolve_alike(listed, DEFAULT_PEER_URL)
+        };
+        options.peer_url = options.members.get(&self.name).filter(is_own).unwrap_or(&peer_url).clone();
+        options.client_urls = urls::parse("advertise-client-urls", &self.advertise_client_urls)?;
+        if options.client_urls.is_empty() {
+            options.client_urls = urls::parse("listen-client-urls", &self.listen_client_urls)?;
+            if !options.client_urls.iter().all(|url| advertised_address::is_advertisable(url)) {
+                let why = "is required when --listen-client-urls has a wildcard address";
+                return Err(refuse("advertise-client-urls", why));
+            }
+        }
+        Ok(())
+    }
+
+    fn set_certificates(&self, options: &mut Options) -> Result<(), Error> {
+        options.peer_tls = tls(
+            &self.peer_cert_file,
+            &self.peer_key_file,
+            self.peer_trusted_ca_file.as_deref(),
+            self.peer_crl_file.as_deref(),
+            allowed_clients(&self.peer_cert_allowed_cn, &self.peer_cert_allowed_hostname),
+        )?;
+        // As with etcd, clients must have a certificate as soon as --trusted-ca-file is given.
+        options.client_tls = tls(
+            &self.cert_file,
+            &self.key_file,
+            self.trusted_ca_file.as_deref(),
+            self.client_crl_file.as_deref().filter(|_| self.trusted_ca_file.is_some()),
+            allowed_clients(&self.client_cert_allowed_cn, &self.client_cert_allowed_hostname),
+        )?;
+        for (flag, is_set, ca, tls) in [
+            ("peer-auto-tls", self.peer_auto_tls, &self.peer_trusted_ca_file, &mut options.peer_tls),
+            ("auto-tls", self.auto_tls, &self.trusted_ca_file, &mut options.client_tls),
+        ] {
+            if is_set && tls.is_none() {
+                if ca.is_some() {
+                    return Err(refuse(flag, "verifies no certificates, so the trusted CA would be ignored"));
+                }
+                *tls = Some(Tls::insecure_self_signed()?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets the listen addresses. As with etcd, the scheme of a URL says whether it is served with TLS.
+    fn set_listeners(&self, options: &mut Options) -> Result<(), Error> {
+        let addresses = |flag: &'static str, list: &[String], tls: Option<&Tls>, needed: &str| {
+            let found = urls::addresses(flag, list)?;
+            if tls.is_none() && !found.tls.is_empty() {
+                return Err(refuse(flag, &format!("https:// needs {needed}")));
+            }
+            Ok(found)
+        };
+        let (tls, needed) = (options.client_tls.as_ref(), "--cert-file and --key-file");
+        let clients = addresses("listen-client-urls", &self.listen_client_urls, tls, needed)?;
+        let metrics = addresses("listen-metrics-urls", &self.listen_metrics_urls, tls, needed)?;
+        let (tls, needed) = (options.peer_tls.as_ref(), "--peer-cert-file and --peer-key-file");
+        let peers = addresses("listen-peer-urls", &self.listen_peer_urls, tls, needed)?;
+        if self.lacks_client_ca() && !(clients.tls.is_empty() && metrics.tls.is_empty()) {
+            let flag = if self.client_cert_auth { "client-cert-auth" } else { "client-crl-file" };
+            return Err(refuse(flag, "--trusted-ca-file is needed to verify client certificates"));
+        }
+        if urls::is_tls(&options.peer_url) && peers.tls.is_empty() {
+            let why = format!("has no https:// URL, but the member advertises {}", options.peer_url);
+            return Err(refuse("listen-peer-urls", &why));
+        }
+        (options.listen_client, options.listen_client_plain) = match options.client_tls {
+            Some(_) => (clients.tls, clients.plain),
+            None => (clients.plain, Vec::new()),
+        };
+        (options.listen_peer, options.listen_peer_plain) = match options.peer_tls {
+            Some(_) => (peers.tls, peers.plain),
+            None => (peers.plain, Vec::new()),
+        };
+        (options.listen_metrics_tls, options.listen_metrics) = (metrics.tls, metrics.plain);
+        Ok(())
+    }
+
+    /// Whether a flag asks to verify client certificates, but none names a CA.
+    fn lacks_client_ca(&self) -> bool {
+        (self.client_cert_auth || self.client_crl_file.is_some()) && self.trusted_ca_file.is_none()
+    }
+
+    /// Returns the hashing cost. As in etcd, an invalid `--bcrypt-cost` selects the default.
+    fn password_cost(&self) -> u8 {
+        let is_valid = (u64::from(password::COST_MIN)..=BCRYPT_COST_MAX).contains(&self.bcrypt_cost);
+        let cost = u8::try_from(self.bcrypt_cost).ok().filter(|_| is_valid);
+        cost.map_or(password::COST_DEFAULT, |cost| cost.min(password::COST_MAX))
+    }
+
     fn tls_versions(&self) -> Result<TlsVersions, Error> {
         let mut versions = TlsVersions::default();
         versions.min = tls_version("tls-min-version", &self.tls_min_version, TlsVersion::V12)?;
@@ -378,10 +484,14 @@ impl Flags {
     }
 }
 
-/// An entry of `--initial-cluster` that lacks a name.
+/// An invalid entry of `--initial-cluster`.
 #[derive(Debug, thiserror::Error)]
-#[error("{0} is not NAME=URL")]
-pub(crate) struct MalformedMember(String);
+pub(crate) enum MalformedMember {
+    #[error("{0} is not NAME=URL")]
+    Unnamed(String),
+    #[error("{0} is listed twice, but a member can have only one peer URL")]
+    Repeated(String),
+}
 
 /// Parses `--initial-cluster` into peer URLs by name. An empty list means the member `name` alone.
 pub(crate) fn initial_members(
@@ -390,12 +500,15 @@ pub(crate) fn initial_members(
     url: &str,
 ) -> Result<BTreeMap<String, String>, MalformedMember> {
     if list.is_empty() {
-        return Ok(BTreeMap::from([(name.to_owned(), url.trim_end_matches('/').to_owned())]));
+        return Ok(BTreeMap::from([(name.to_owned(), urls::normalize(url))]));
     }
     let mut members = BTreeMap::new();
     for member in list {
-        let (name, url) = member.split_once('=').ok_or_else(|| MalformedMember(member.clone()))?;
-        members.insert(name.trim().to_owned(), url.trim().trim_end_matches('/').to_owned());
+        let (name, url) = member.split_once('=').ok_or_else(|| MalformedMember::Unnamed(member.clone()))?;
+        let (name, url) = (name.trim(), urls::normalize(url));
+        if members.insert(name.to_owned(), url.clone()).is_some_and(|earlier| earlier != url) {
+            return Err(MalformedMember::Repeated(name.to_owned()));
+        }
     }
     Ok(members)
 }
@@ -431,21 +544,6 @@ fn backup_retention(text: &str) -> Result<Retention, String> {
 /// Parses a nonzero duration such as `72h`, `30m` or `90s`.
 fn age(text: &str) -> Option<Duration> {
     go_duration::parse_with_days(text).ok().filter(|age| !age.is_zero())
-}
-
-fn addresses(option: &'static str, urls: &[String]) -> Result<Vec<SocketAddr>, Error> {
-    let mut found = Vec::new();
-    for url in urls {
-        let host = url.split_once("://").map_or(url.as_str(), |(_, rest)| rest).trim_end_matches('/');
-        let resolved = host.to_socket_addrs().map_err(|error| refuse(option, &format!("{url}: {error}")))?;
-        // Each URL gets one listener. If the host has several addresses, prefer the first IPv4 one, which
-        // clients use by default.
-        let resolved: Vec<SocketAddr> = resolved.collect();
-        let address = resolved.iter().find(|address| address.is_ipv4()).or(resolved.first()).copied();
-        let address = address.ok_or_else(|| refuse(option, &format!("{url} has no address")))?;
-        found.push(address);
-    }
-    Ok(found)
 }
 
 fn tls(
@@ -555,11 +653,17 @@ mod tests {
             let all = ["kontiki-store", argument];
             <Command as clap::Parser>::try_parse_from(all).unwrap().flags.ignored.check()
         };
-        for harmless in ["--auto-tls=false", "--cors=*", "--quota-backend-bytes=0", "--unsafe-no-fsync=false"]
-        {
+        for harmless in [
+            "--force-new-cluster=0",
+            "--enable-v2=False",
+            "--pre-vote=T",
+            "--cors=*",
+            "--quota-backend-bytes=0",
+            "--unsafe-no-fsync=false",
+        ] {
             assert_eq!(check(harmless).unwrap(), Vec::<String>::new(), "{harmless}");
         }
-        for refused in ["--auto-tls", "--force-new-cluster", "--wal-dir=/d"] {
+        for refused in ["--enable-v2=1", "--force-new-cluster", "--wal-dir=/d"] {
             let error = check(refused).unwrap_err().to_string();
             assert!(error.contains("not supported"), "{refused}: {error}");
         }
@@ -580,7 +684,10 @@ mod tests {
             (["--initial-cluster=a"], "initial-cluster"),
             (["--auto-compaction-retention=soon"], "auto-compaction-retention"),
             (["--listen-client-urls=http://127.0.0.1"], "listen-client-urls"),
-            (["--client-cert-auth"], "client-cert-auth"),
+            (["--initial-cluster=a=http://a:1,a=http://b:1"], "initial-cluster"),
+            (["--initial-advertise-peer-urls=http://a:1,http://b:1"], "initial-advertise-peer-urls"),
+            (["--listen-peer-urls=https://127.0.0.1:2380"], "listen-peer-urls"),
+            (["--listen-metrics-urls= HTTPS://127.0.0.1:2381"], "listen-metrics-urls"),
             (["--listen-client-urls=https://127.0.0.1:2379"], "listen-client-urls"),
             (["--listen-client-urls=http://0.0.0.0:2379"], "advertise-client-urls"),
             (["--tls-min-version=TLS1.1"], "tls-min-version"),
@@ -602,5 +709,61 @@ mod tests {
         for (text, expect) in table {
             assert_eq!(backup_retention(text).ok(), expect, "{text}");
         }
+    }
+
+    #[test]
+    fn settings_that_would_not_verify_certificates_are_refused() {
+        for (line, expect) in [
+            ("--auto-tls --client-cert-auth --listen-client-urls=https://127.0.0.1:1", "client-cert-auth"),
+            ("--auto-tls --client-crl-file=r --listen-client-urls=https://127.0.0.1:1", "client-crl-file"),
+            ("--auto-tls --trusted-ca-file=ca", "auto-tls"),
+            ("--peer-auto-tls --peer-trusted-ca-file=ca", "peer-auto-tls"),
+            ("--peer-auto-tls --initial-advertise-peer-urls=https://127.0.0.1:2380", "listen-peer-urls"),
+        ] {
+            let refused = options(&line.split(' ').collect::<Vec<_>>());
+            assert!(matches!(refused, Err(Error::Options { option, .. }) if option == expect), "{line}");
+        }
+    }
+
+    #[test]
+    fn peer_listeners_follow_their_schemes() {
+        let listen = "--listen-peer-urls=https://127.0.0.1:1,http://127.0.0.1:2";
+        let options = options(&["--peer-auto-tls", "--auto-tls=False", listen]).unwrap();
+        options.validate().unwrap();
+        assert!(options.peer_tls.is_some() && options.client_tls.is_none());
+        assert_eq!((options.listen_peer[0].port(), options.listen_peer_plain[0].port()), (1, 2));
+    }
+
+    #[test]
+    fn values_that_etcd_replaces_are_replaced() {
+        let zeros = ["--snapshot-count=0", "--auth-token-ttl=0", "--bcrypt-cost=0", "--client-cert-auth"];
+        let found = options(&zeros).unwrap();
+        assert_eq!((found.snapshot_entries, found.auth_token_ttl_s, found.bcrypt_cost), (100_000, 300, 10));
+        for (cost, expected) in [("--bcrypt-cost=4", 4), ("--bcrypt-cost=31", 24), ("--bcrypt-cost=300", 10)]
+        {
+            assert_eq!(options(&[cost]).unwrap().bcrypt_cost, expected);
+        }
+    }
+
+    #[test]
+    fn the_peer_url_is_spelled_as_in_the_initial_cluster() {
+        for (flag, expected) in [
+            ("--initial-advertise-peer-urls=http://127.0.0.1:2380", "http://localhost:2380"),
+            ("--listen-peer-urls=http://0.0.0.0:2380", "http://localhost:2380"),
+            ("--initial-advertise-peer-urls=http://127.0.0.1:2480", "http://127.0.0.1:2480"),
+        ] {
+            let found = options(&["--initial-cluster=default=http://localhost:2380", flag]).unwrap();
+            assert_eq!(found.peer_url, expected, "{flag}");
+        }
+    }
+
+    #[test]
+    fn etcds_default_directory_is_not_overlooked() {
+        let scratch = tempfile::tempdir().unwrap();
+        let name = format!("--name={}/a", scratch.path().display());
+        std::fs::create_dir(scratch.path().join("a.etcd")).unwrap();
+        assert!(matches!(options(&[&name]), Err(Error::Options { option: "data-dir", .. })));
+        std::fs::create_dir(scratch.path().join("a.kontiki")).unwrap();
+        options(&[&name]).unwrap();
     }
 }

@@ -1,13 +1,14 @@
 //! etcd flags that have no effect in Kontiki.
 //!
 //! Most of them tune etcd internals and are ignored with a warning. Flags that affect user-visible
-//! guarantees, such as `--auto-tls`, prevent startup. A value that matches Kontiki's behavior is accepted
+//! guarantees, such as `--unsafe-no-fsync`, prevent startup. A value that matches Kontiki's behavior is accepted
 //! silently.
 
 use clap::{Arg, ArgMatches, Command};
 use store::Error;
 
 use super::refuse;
+use crate::go_flags::boolean;
 
 /// How an unsupported flag is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +35,6 @@ const NO_DISCOVERY: Treatment = Refused("list the members with --initial-cluster
 const NO_TRACES: Treatment = Ignored("spans are not exported; see --log-level");
 const ONE_CERTIFICATE: Treatment =
     Refused("--peer-cert-file is used as both the server and the client certificate");
-const CERTIFICATES: Treatment = Refused("issue certificates, and give --cert-file or --peer-cert-file");
 
 const ROWS: &[Row] = &[
     ("wal-dir", NONE, Refused("the log is kept under --data-dir")),
@@ -71,9 +71,11 @@ const ROWS: &[Row] = &[
     ("client-key-file", NONE, ONE_CERTIFICATE),
     ("peer-client-cert-file", NONE, ONE_CERTIFICATE),
     ("peer-client-key-file", NONE, ONE_CERTIFICATE),
-    ("auto-tls", OFF, CERTIFICATES),
-    ("peer-auto-tls", OFF, CERTIFICATES),
-    ("self-signed-cert-validity", &["1", ""], Ignored("self-signed certificates are not generated")),
+    (
+        "self-signed-cert-validity",
+        &["1", ""],
+        Ignored("a self-signed certificate is generated at each start"),
+    ),
     ("cors", ANY, Refused("cross-origin requests are never allowed")),
     ("host-whitelist", ANY, Refused("host names are not checked")),
     ("enable-pprof", OFF, Ignored("Go profiling is not available")),
@@ -151,7 +153,8 @@ impl IgnoredFlags {
             else {
                 continue;
             };
-            if harmless.contains(&value.as_str()) {
+            let as_boolean = boolean(value).map(|is_on| if is_on { "true" } else { "false" });
+            if harmless.contains(&value.as_str()) || as_boolean.is_ok_and(|value| harmless.contains(&value)) {
                 continue;
             }
             match treatment {

@@ -9,6 +9,7 @@ mod config_file;
 mod disk_space;
 mod flags;
 mod ignored_flags;
+mod urls;
 
 use async_recursion::async_recursion as boxed;
 use store::{Error, Layout};
@@ -22,12 +23,12 @@ pub use ignored_flags::IgnoredFlags;
 #[boxed]
 pub async fn run(flags: Flags, shutdown: CancellationToken) -> Result<(), Error> {
     let flags = flags.resolve()?;
-    for warning in flags.ignored.check()?.into_iter().chain(flags.limits_exceeded()) {
+    for warning in flags.ignored.check()?.into_iter().chain(flags.warnings()) {
         tracing::warn!("{warning}");
     }
     let options = flags.options()?;
     for suite in options.tls_versions.unknown_cipher_suites() {
-        tracing::warn!(suite, "--cipher-suites: ignoring an unknown cipher suite");
+        tracing::warn!(suite, "--cipher-suites: ignoring a weak cipher suite");
     }
     let (clients, peer) = (options.client_urls.join(", "), options.peer_url.clone());
     let (layout, has_peers) = (Layout(options.data_dir.clone()), options.members.len() > 1);
@@ -47,7 +48,8 @@ pub async fn run(flags: Flags, shutdown: CancellationToken) -> Result<(), Error>
     }
     let announce = async {
         if handle.ready().await.is_ok() {
-            tracing::info!(%member, cluster, %clients, %peer, "serving");
+            // Scripts that were written for etcd wait for the second half of the message.
+            tracing::info!(%member, cluster, %clients, %peer, "serving: ready to serve client requests");
             if !is_new_cluster {
                 notify_ready();
             }
