@@ -33,6 +33,8 @@
 //! }
 //! ```
 //!
+//! The [`typed`] module stores serde values, updates them atomically, and caches them locally.
+//!
 //! A member with a data directory uses one of two equally durable [engines](StorageEngine). The default is
 //! RocksDB, which needs a C++ compiler and libclang. With `default-features = false`, a member keeps up to 1 GiB
 //! of data in memory, and its directory holds the Raft log and a checkpoint.
@@ -120,6 +122,7 @@ mod restore;
 mod server;
 #[doc(hidden)]
 pub mod service;
+pub mod typed;
 #[doc(hidden)]
 pub mod watch;
 mod x509;

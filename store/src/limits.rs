@@ -418,6 +418,16 @@ pub const SESSION_TTL_S: i64 = 60;
 /// one failover.
 pub const FAILOVER_ATTEMPTS: u32 = 4;
 
+/// Attempts per request of a typed collection. Even if each fails at once, their delays add up to more than an
+/// election timeout.
+pub const TYPED_REQUEST_ATTEMPTS: u32 = 8;
+
+/// Conflicts after which a typed update fails. Their delays add up to about five seconds.
+pub const TYPED_CONFLICTS_MAX: u32 = 32;
+
+/// Maximum keys per page when a typed collection is listed. Matches the page size of Kubernetes clients.
+pub const TYPED_PAGE_KEYS: usize = 500;
+
 /// How long shutdown waits for in-flight reads before reporting an error. A read may scan the whole database.
 pub const ENGINE_CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -29,5 +29,6 @@ mod rotation;
 mod scripts;
 mod single;
 mod suite;
+mod typed;
 mod upgrades;
 mod watches;

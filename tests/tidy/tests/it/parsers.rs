@@ -35,6 +35,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ("store/src/data_dir/known_peers.rs", "serde_json"),
     ("store/src/replicas/formation.rs", "serde_json"),
     ("store/src/service/http_endpoints/gateway.rs", "serde_json"),
+    // The embedding application chooses the type and the writers. The module documents the risk of `Value`.
+    ("store/src/typed/mod.rs", "serde_json"),
 ];
 
 /// Returns the line and route of each use of a parser outside tests.
