@@ -26,6 +26,11 @@ fn a_store_of_three_members_is_embedded_and_watched() -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_job_queue_finishes_its_jobs_although_a_replica_crashes() -> anyhow::Result<()> {
+    check("job_queue", "all 9 jobs are done")
+}
+
+#[test]
 fn an_embedded_control_plane_creates_pods() -> anyhow::Result<()> {
     check("embedded_control_plane", "one ReplicaSet and three Pods")
 }
