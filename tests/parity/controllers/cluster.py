@@ -10,7 +10,12 @@ RESOURCES = dict(
     resourceclaims="resource.k8s.io", pods="", controllerrevisions="apps", replicasets="apps", endpointslices="discovery.k8s.io",
     endpoints="", services="", replicationcontrollers="", deployments="apps", daemonsets="apps", statefulsets="apps", jobs="batch",
     cronjobs="batch", poddisruptionbudgets="policy", resourcequotas="")
-CLUSTER_SCOPED = list(RESOURCES)[:5]
+# The resources that only scripts use. Again, the cluster-scoped ones come first.
+SCRIPTED = dict(
+    apiservices="apiregistration.k8s.io", certificatesigningrequests="certificates.k8s.io", servicecidrs="networking.k8s.io",
+    csidrivers="storage.k8s.io", volumeattachments="storage.k8s.io", volumeattributesclasses="storage.k8s.io",
+    horizontalpodautoscalers="autoscaling", leases="coordination.k8s.io", events="")
+CLUSTER_SCOPED = list(RESOURCES)[:5] + list(SCRIPTED)[:6]
 HASH_LABELS = "pod-template-hash", "controller-revision-hash", "controller.kubernetes.io/hash"
 
 
@@ -45,19 +50,20 @@ class Namespace:
 
 
 def path(resource, namespace=None, name=None):
-    group = f"/apis/{RESOURCES[resource]}" if RESOURCES[resource] else "/api"
+    group = (RESOURCES | SCRIPTED)[resource]
+    prefix = {"": "/api/v1", "autoscaling": "/apis/autoscaling/v2"}.get(group, f"/apis/{group}/v1")
     scope = f"/namespaces/{namespace}" if namespace and resource not in CLUSTER_SCOPED else ""
-    return f"{group}/v1{scope}/{resource}" + (f"/{name}" if name else "")
+    return f"{prefix}{scope}/{resource}" + (f"/{name}" if name else "")
 
 
 class Cluster:
-    def __init__(self, port):
+    def __init__(self, port, resources=RESOURCES):
         self.port, self.namespaces = port, collections.defaultdict(Namespace)
         # Stable replacements for generated names and template hashes.
         self.aliases = {}
         self.tls = ssl._create_unverified_context()
         self.connection, self.used_s = self.connect(DEADLINE_S), 0
-        for resource in RESOURCES:
+        for resource in resources:
             threading.Thread(target=self.watch, args=[resource], daemon=True).start()
 
     def connect(self, timeout_s):
@@ -93,11 +99,11 @@ class Cluster:
                 if change["type"] != "BOOKMARK":
                     self.record(resource, change["type"], change["object"])
 
-    def record(self, resource, change, item):
+    def record(self, resource, change, item, namespace=None):
         metadata = item["metadata"]
         metadata.pop("managedFields", None)
         name, labels = metadata["name"], metadata.get("labels", {})
-        namespace = self.namespaces[metadata.get("namespace") or name.split("-")[0]]
+        namespace = self.namespaces[namespace or metadata.get("namespace") or name.split("-")[0]]
         namespace.changed_s = time.monotonic()
         if change == "ADDED":
             namespace.pods_created += resource == "pods"

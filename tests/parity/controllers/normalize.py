@@ -40,7 +40,7 @@ def view(cluster, namespace):
 
     def rewrite(text):
         text = re.sub(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", lambda uid: "UID" if uid[0] in uids else "STALE_UID", text)
-        text = re.sub(r"10\.244\.\d+\.\d+", lambda address: f"IP({addresses.get(address[0], 'stale')})", text)
+        text = re.sub(r"10\.244\.\d+\.\d+\b(?!/)", lambda address: f"IP({addresses.get(address[0], 'stale')})", text)
         for pattern in r"\b\w+-[\w-]+", r"\b[4-9bcdf]{5,10}\b":
             text = re.sub(pattern, lambda word: cluster.aliases.get(word[0], word[0]), text)
         for pattern, name in RANDOM:

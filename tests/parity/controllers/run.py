@@ -3,7 +3,7 @@
 
 Needs root and the binaries that ../README.md describes.
 """
-import argparse, collections, itertools, json, os, re, shutil, sys, tempfile, threading, time
+import argparse, collections, itertools, re, sys, time
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
@@ -11,7 +11,7 @@ sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
 import normalize
 from cluster import DEADLINE_S, Cluster, IdleClock, path
 from listed import Listed, difference
-from sides import SIDES, launch
+from pair import beside_pair, parse_options, save
 from steps import HERE, Sequence, scenario
 
 SEEDS = range(200)
@@ -83,8 +83,7 @@ class Comparison:
                 if quiet_s == QUIET_S:
                     self.clusters[0].resync(sequence.namespace)
             if not all(entries.values()):
-                for side, view in zip(SIDES, sequence.views):
-                    Path(os.environ["LOGS"], f"{seed}-{side}.json").write_text(json.dumps({key: entry.item for key, entry in view.items()}, indent=1))
+                save(seed, sequence.views)
                 return steps, [line for line in lines if not entries[line]]
             for entry in entries.values():
                 entry["seen"].add(seed)
@@ -110,19 +109,9 @@ def main():
     parser.add_argument("seeds", nargs="*", type=int, default=SEEDS, help=f"default: 0 to {SEEDS[-1]}")
     parser.add_argument("--only", default="", help="run the seeds whose scenarios match this regular expression")
     parser.add_argument("--attempts", type=int, default=4, help="a seed fails if this many attempts all differ")
-    parser.add_argument("--results", type=Path, help="keep logs and the objects of differing seeds in this directory")
-    parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
-    options = parser.parse_args()
+    options = parse_options(parser)
     seeds = [seed for seed in options.seeds if re.search(options.only, scenario(seed))] or sys.exit("no seed matches")
-    if options.inside:
-        # After a failed watch, the comparison would use stale objects.
-        threading.excepthook = lambda failure: (sys.excepthook(*failure[:3]), os._exit(1))
-        sys.exit(not Comparison(options).run(seeds))
-    directory = (options.results or Path(tempfile.mkdtemp(prefix="parity-"))).resolve()
-    if launch("controllers", directory, [*sys.argv, "--inside"]).wait():
-        sys.exit(f"Differences read `reference => ours`. Logs and objects are in {directory}.")
-    if not options.results:
-        shutil.rmtree(directory)
+    beside_pair("controllers", options, lambda: Comparison(options).run(seeds))
 
 
 if __name__ == "__main__":

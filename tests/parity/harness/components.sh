@@ -195,28 +195,44 @@ kube_proxy() {
 	started kube-proxy curl --silent --fail http://192.0.2.1:10256/healthz
 }
 
-# Starts two Kontiki servers without nodes, on ports 6001 and 6002. In the first one, kube-controller-manager
-# replaces the controllers. They share a PID namespace, in which the comparison detects that both are idle.
+# CONTROLLERS ADDITIONAL_UPSTREAM_CONTROLLERS [UPSTREAM_FLAG...]: starts two Kontiki servers without nodes, on ports 6001
+# and 6002. In the first one, kube-controller-manager replaces the controllers. They share a PID namespace, in which
+# the comparison detects that both are idle.
 controller_pair() {
-	local controllers=deployment,replicaset,replicationcontroller,daemonset,statefulset,job,cronjob,disruption
-	controllers+=,endpointslice,endpointslicemirroring,garbagecollector,resourcequota,ttl,clusterrole-aggregation
-	controllers+=,serviceaccount,serviceaccount-token,root-ca-cert-publisher,resource-claim-controller
-	controllers+=,persistentvolume-binder,ephemeral-volume,pvc-protection,pv-protection,ttl-after-finished
-	local common=(--token-auth-file /run/tokens --audit-log-path /dev/null --backup-interval 0
-		--disable 'ingress,servicelb,local-storage,dns,history,monitoring,console')
+	local common=(--token-auth-file /run/tokens --audit-log-path /dev/null --backup-interval 0 --cluster-cidr "$POD_CIDRS"
+		--service-cidr "$SERVICE_CIDRS" --disable 'ingress,servicelb,local-storage,dns,history,monitoring,console')
 	echo token,test,test,system:masters >/run/tokens
 
 	daemon reference "$KONTIKI" server --data-dir /var/lib/cluster --listen 127.0.0.1:6001 --no-plugins "${common[@]}"
 	started reference curl --silent --fail --insecure https://127.0.0.1:6001/readyz
 	API=https://127.0.0.1:6001 user /run/admin /O=system:masters/CN=admin
-	# Our EndpointSlice controller includes `endpoint`. Client-side throttling would make a busy controller look
-	# idle.
+	# Client-side throttling would make a busy controller look idle.
 	GOGC=400 daemon kube-controller-manager kube-controller-manager --kubeconfig $KUBECONFIG --secure-port 0 --leader-elect=false \
-		--controllers $controllers,endpoint --kube-api-qps 10000 --kube-api-burst 10000 \
+		--controllers "$1,$2" --kube-api-qps 10000 --kube-api-burst 10000 \
 		--feature-gates $GATES --pvclaimbinder-sync-period 3s --flex-volume-plugin-dir /run/volume-plugins \
-		--root-ca-file $PKI/ca.crt --service-account-private-key-file $PKI/sa.key
-	daemon ours "$KONTIKI" server --data-dir /var/lib/ours --listen 127.0.0.1:6002 --controllers $controllers "${common[@]}"
+		--root-ca-file $PKI/ca.crt --service-account-private-key-file $PKI/sa.key "${@:3}"
+	daemon ours "$KONTIKI" server --data-dir /var/lib/ours --listen 127.0.0.1:6002 --controllers "$1" "${common[@]}"
 	started ours curl --silent --fail --insecure https://127.0.0.1:6002/readyz
+}
+
+seeded_controllers() {
+	local controllers=deployment,replicaset,replicationcontroller,daemonset,statefulset,job,ttl-after-finished,cronjob,disruption
+	controllers+=,endpointslice,endpointslicemirroring,garbagecollector,resourcequota,ttl,clusterrole-aggregation
+	controllers+=,serviceaccount,serviceaccount-token,root-ca-cert-publisher,resource-claim-controller
+	controllers+=,persistentvolume-binder,ephemeral-volume,pvc-protection,pv-protection
+	# Our EndpointSlice controller also writes Endpoints.
+	controller_pair $controllers endpoint
+}
+
+scripted_controllers() {
+	local controllers=namespace,podgc,horizontalpodautoscaling,nodelifecycle,nodeipam,service-cidr-controller
+	controllers+=,persistentvolume-binder,attachdetach,persistentvolume-expander,volumeattributesclass-protection-controller
+	controllers+=,csrapproving,csrsigning,bootstrapsigner,tokencleaner
+	dual_stack
+	# Our node lifecycle controller also evicts pods.
+	controller_pair $controllers taint-eviction-controller --node-monitor-grace-period 40s \
+		--allocate-node-cidrs --cluster-cidr $POD_CIDRS --service-cluster-ip-range $SERVICE_CIDRS \
+		--cluster-signing-cert-file $PKI/ca.crt --cluster-signing-key-file $PKI/ca.key
 }
 
 # Starts a Kontiki server on port 6002, and kube-apiserver with the same CA. Neither has controllers.

@@ -124,7 +124,8 @@ kubelet)
 	kontiki_server --disable ingress,monitoring,console,history
 	upstream_node
 	;;
-controllers) controller_pair ;;
+controllers) seeded_controllers ;;
+scripted) scripted_controllers ;;
 apiservers) api_server_pair ;;
 *) die "unknown layout: $layout" ;;
 esac

@@ -150,6 +150,12 @@ mod controller_manager {
         require!(Root, Program("curl"), Peer("reference/bin"));
         run(&mut Command::new(source("../parity/controllers/run.py")))
     }
+
+    #[test]
+    fn scripts_have_the_results_of_kube_controller_manager() -> anyhow::Result<()> {
+        require!(Root, Program("curl"), Peer("reference/bin"));
+        run(&mut Command::new(source("../parity/controllers/scripted/run.py")))
+    }
 }
 
 mod api_server {
