@@ -10,6 +10,9 @@ intended:
   when: '"endpoints": (null|\[\])'
   lines: ['endpointslices/\S+ .metadata.ownerReferences\S+ \(absent\) => .*']
   diverges: true
+- reason: An update of a mirrored EndpointSlice keeps the metadata that is not mirrored. Upstream replaces all of it.
+  steps: mirroring.*
+  lines: ['endpointslices/\S+ .metadata.generateName: \(absent\) => web-']
 - reason: The revisions of a StatefulSet have the same hash label as those of a DaemonSet.
   steps: statefulset.*
   lines:
