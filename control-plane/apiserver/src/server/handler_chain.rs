@@ -222,8 +222,11 @@ impl HandlerChain {
             Ok(sender) => sender,
             Err(status) => return refused(&Identity::default(), &status),
         };
-        // The gRPC API has no anonymous calls.
-        if sender.is_anonymous() && (is_grpc || self.authenticator.refuses_anonymous(&what.path)) {
+        if sender.is_anonymous() && is_grpc {
+            // The gRPC API has no anonymous calls.
+            return refused(&sender, &unauthorized());
+        }
+        if sender.is_anonymous() && self.authenticator.refuses_anonymous(&what.path) {
             return refused(&Identity::default(), &unauthorized());
         }
         from.belongs_to(&sender);
