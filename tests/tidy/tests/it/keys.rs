@@ -27,7 +27,7 @@ const NOT_KEYS: &[&str] = &[
     "authentication.kubernetes.io/* kontiki.io/source-address audit.k8s.io/* authorization.k8s.io/*",
     "mutation.webhook.admission.k8s.io/* patch.webhook.admission.k8s.io/* apiserver.k8s.io/*",
     "validating.webhook.admission.k8s.io/* validation.policy.admission.k8s.io/*",
-    "authentication.k8s.io/legacy-token* authentication.k8s.io/stale-token apiserver.latency.k8s.io/total",
+    "authentication.k8s.io/legacy-token* authentication.k8s.io/stale-token apiserver.latency.k8s.io/*",
     // Protocols, watch filters, objects and images.
     "kubernetes.io/h2c watch.kontiki.io/* upgrades.kontiki.io/cluster docker.io/* quay.io/* registry.k8s.io/*",
     // The paths of fields that chaos tests ignore.

@@ -17,6 +17,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ("control-plane/api/src/yaml.rs", "serde_saphyr"),
     // This `json` method is our own, and uses `api::json`.
     ("bins/kontiki/src/console.rs", "HTTP body"),
+    // Only skips a value to find its end, which does not recurse. `api::json` then parses it.
+    ("control-plane/scheduler/src/extender.rs", "serde_json"),
     // Claims are parsed after the signature is verified. Those of an external issuer have also passed
     // `parse_json`, when the issuer was selected.
     ("control-plane/apiserver/src/authn/jwt/keys.rs", "jwt"),
