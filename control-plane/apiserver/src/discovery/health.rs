@@ -171,6 +171,10 @@ async fn checks(server: &Readiness, endpoint: &str) -> Vec<(&'static str, bool)>
         checks.push(("shutdown", !server.closing.is_cancelled()));
         let shared = server.shared_port.as_ref();
         checks.extend(shared.map(|is_open| ("shared-port", is_open.load(Ordering::Relaxed))));
+    } else {
+        // Probes may request this check of kube-apiserver. Internal clients connect in memory, so there is no
+        // loopback certificate that could expire.
+        checks.push(("loopback-serving-certificate", true));
     }
     checks
 }

@@ -240,6 +240,9 @@ async fn a_server_is_alive_but_not_ready_until_the_default_objects_exist() {
         }
         assert_eq!(get(&server, "/livez?verbose").await.0, 200);
         assert_eq!(get(&server, "/livez/poststarthook/priority-and-fairness-filter").await.0, 200);
+        for (endpoint, status) in [("healthz", 200), ("livez", 200), ("readyz", 404)] {
+            assert_eq!(get(&server, &format!("/{endpoint}/loopback-serving-certificate")).await.0, status);
+        }
     }
 }
 
