@@ -53,7 +53,8 @@ fn single_header(headers: &HeaderMap, name: &'static str) -> Result<Option<Strin
     if values.next().is_some() {
         return Err(Status::bad_request(format!("the header {name} is specified more than once")));
     }
-    text(name, value).map(Some)
+    // client-go sends an empty user with the other headers. It is rejected with upstream's message.
+    if name == USER && value.is_empty() { Ok(Some(String::new())) } else { text(name, value).map(Some) }
 }
 
 /// Decodes a header value. Accepts any UTF-8, as Go does, not just visible ASCII.
@@ -75,6 +76,8 @@ mod tests {
         headers.insert(GROUP, HeaderValue::from_static("x"));
         headers.insert(UID, HeaderValue::from_static("1"));
         let expect = r#"requested &user.DefaultInfo{Name:"", UID:"1", Groups:[]string{"x"}, Extra:map[string][]string(nil)} without impersonating a user name"#;
+        assert_eq!(parse_headers(&headers).unwrap_err().message, expect);
+        headers.insert(USER, HeaderValue::from_static(""));
         assert_eq!(parse_headers(&headers).unwrap_err().message, expect);
     }
 
