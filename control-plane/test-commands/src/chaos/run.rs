@@ -8,7 +8,7 @@ use std::{
 use chaos::{Criteria, Failure, Injection, Objects, Outcome, Run, Summary, Target, Topic};
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
 use http_client::BoxError;
-use k8s_openapi::api::core::v1::ServiceAccount;
+use k8s_openapi::api::{core::v1::ServiceAccount, rbac::v1::ClusterRole};
 use kontiki::{
     Caller, Component, ControlPlane,
     testing::{Cluster, Webhooks},
@@ -175,10 +175,18 @@ impl<'a> Scenario<'a> {
         }
         let cluster = builder.start().await?;
         let client = cluster.servers()[0].kube_client();
-        // This object shows that the built-in controllers are running.
+        // These objects show that the built-in controllers have made their first writes, which a run must not
+        // attribute to the program.
         let accounts = kube::Api::<ServiceAccount>::default_namespaced(client.clone());
+        let roles = kube::Api::<ClusterRole>::all(client.clone());
+        // The last step of aggregation brings this resource from `view`, through `edit`, to `admin`.
+        let is_aggregated = |admin: ClusterRole| {
+            let mut resources = admin.rules.iter().flatten().flat_map(|rule| rule.resources.iter().flatten());
+            resources.any(|resource| resource == "pods/log")
+        };
         let has_started = async {
-            while accounts.get("default").await.is_err() {
+            while accounts.get("default").await.is_err() || !roles.get("admin").await.is_ok_and(is_aggregated)
+            {
                 sleep(4 * TICK).await;
             }
         };
