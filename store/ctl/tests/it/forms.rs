@@ -130,7 +130,7 @@ async fn all_members_are_queried_even_if_one_is_down() {
     };
     let listed = tokio::time::timeout(DEADLINE, listed).await.unwrap();
     assert!(listed.starts_with(&store.url) && listed.contains(", 3.6.0, 3.6.0, "), "{listed}");
-    store.check("endpoint hashkv --cluster", &format!("{}, 0, 1\n", store.url)).await;
+    store.check("endpoint hashkv --cluster", &format!("{}, 1084519789, 1\n", store.url)).await;
     store.check("member list --consistency s", &store.run_ctl("member list").await.unwrap()).await;
     let both = format!("127.0.0.1:1,{}", store.url);
     for (what, complaint) in
