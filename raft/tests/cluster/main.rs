@@ -297,22 +297,17 @@ async fn a_stopping_follower_waits_for_forwarded_requests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_accepts_no_connections_is_replaced() {
-    let cluster = Cluster::on_simulated_disks(3).await;
-    // The followers connect to a socket that never responds, while the leader's own connections still work.
-    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let cluster = Cluster::far_apart(3, Duration::ZERO).await;
     // The second leader fails during its grace period.
     for _ in 0..2 {
         let old = cluster.leader().await;
-        let member = cluster.members(3).remove(&MemberId(old)).unwrap();
-        let mut unreachable = member.clone();
-        unreachable.peer_url = format!("http://{}", silent.local_addr().unwrap());
-        cluster.handle(old).update(MemberId(old), unreachable).await.unwrap();
+        cluster.silence(old, true);
         let others = [old % 3 + 1, (old + 1) % 3 + 1];
-        let new = cluster.leader_among(&others).await;
+        cluster.leader_among(&others).await;
         for id in others {
             cluster.handle(id).propose(command(id)).await.unwrap();
         }
-        cluster.handle(new).update(MemberId(old), member).await.unwrap();
+        cluster.silence(old, false);
     }
 }
 

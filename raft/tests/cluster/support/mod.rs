@@ -302,23 +302,30 @@ pub struct Cluster {
     disks: BTreeMap<u64, SimDisk>,
     /// The one-way network latency between members.
     delay: Option<Duration>,
+    /// Whether each member's relay holds back all data.
+    silenced: BTreeMap<u64, watch::Sender<bool>>,
     /// Where the members on simulated disks do blocking work.
     work: Work,
 }
 
-/// A TCP proxy that delays all data by `delay`.
-async fn relay(listener: TcpListener, to: SocketAddr, delay: Duration) {
+/// A TCP proxy that delays all data by `delay`, and for as long as it is `silenced`.
+async fn relay(listener: TcpListener, to: SocketAddr, delay: Duration, silenced: watch::Receiver<bool>) {
     while let Ok((near, _)) = listener.accept().await {
         // Drop the connection if the target member has stopped.
         let Ok(far) = TcpStream::connect(to).await else { continue };
         let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
-        tokio::spawn(later(near_in, far_out, delay));
-        tokio::spawn(later(far_in, near_out, delay));
+        tokio::spawn(later(near_in, far_out, delay, silenced.clone()));
+        tokio::spawn(later(far_in, near_out, delay, silenced.clone()));
     }
 }
 
 /// Copies one direction of a connection with a delay.
-async fn later(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration) {
+async fn later(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    delay: Duration,
+    mut silenced: watch::Receiver<bool>,
+) {
     let (sender, mut under_way) = tokio::sync::mpsc::channel::<(tokio::time::Instant, Bytes)>(1024);
     let arriving = async move {
         let mut buffer = vec![0; 64 << 10];
@@ -332,7 +339,8 @@ async fn later(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration)
     let leaving = async move {
         while let Some((due, bytes)) = under_way.recv().await {
             tokio::time::sleep_until(due).await;
-            if to.write_all(&bytes).await.is_err() {
+            let is_open = silenced.wait_for(|silenced| !silenced).await.is_ok();
+            if !is_open || to.write_all(&bytes).await.is_err() {
                 return;
             }
         }
@@ -389,6 +397,7 @@ impl Cluster {
             tls,
             disks,
             delay,
+            silenced: BTreeMap::new(),
             work,
         };
         for id in 1..=size {
@@ -427,12 +436,18 @@ impl Cluster {
         if let Some(delay) = self.delay {
             let between = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let to = std::mem::replace(&mut address, between.local_addr().unwrap());
-            tokio::spawn(relay(between, to, delay));
+            tokio::spawn(relay(between, to, delay, self.silenced.entry(id).or_default().subscribe()));
         }
         self.addresses.insert(id, address);
         self.machines.insert(id, Arc::default());
         self.launch(id, listener).await;
         self.member(id)
+    }
+
+    /// Stops or resumes the connections to a member of a [`far_apart`](Self::far_apart) group. The connections
+    /// that it opens are unaffected.
+    pub fn silence(&self, id: u64, silenced: bool) {
+        self.silenced[&id].send_replace(silenced);
     }
 
     /// Starts member `id`, and makes it a voter through member `through`.
