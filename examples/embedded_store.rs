@@ -80,7 +80,7 @@ async fn start_members(dir: &std::path::Path) -> anyhow::Result<Vec<Server>> {
     let mut servers = Vec::new();
     for (name, socket) in sockets {
         let options = Options::member(name, dir.join(name), members.clone());
-        let listeners = Listeners { peer: vec![socket], ..Listeners::default() };
+        let listeners = Listeners::new(vec![socket], Vec::new());
         servers.push(Server::start_on(options, listeners).await?);
     }
     Ok(servers)

@@ -177,6 +177,22 @@ pub mod client {
         WatchStream,
     };
 
+    /// A [`Kv`] for processes that are not members. It uses the etcd v3 API, so it also works with etcd.
+    ///
+    /// ```no_run
+    /// # async fn greet() -> Result<(), Box<dyn std::error::Error>> {
+    /// use kontiki_store::client::remote::{Options, RemoteKv};
+    /// use kontiki_store::client::{KeyRange, Kv, Range};
+    ///
+    /// let store = RemoteKv::new(Options::new(["http://127.0.0.1:2379"]))?;
+    /// let first_ten = Range::new(KeyRange::prefix("jobs/")).configure(|it| it.limit = 10);
+    /// println!("{:?}", store.range(first_ten).await?.kvs);
+    /// # Ok(()) }
+    /// ```
+    pub mod remote {
+        pub use store_client::remote::{Login, Options, RemoteKv, Tls};
+    }
+
     /// Compacted revisions and their authors; see [`Kv::past`].
     pub mod past {
         pub use store_client::past::{Author, ChangePage, Changes, Oldest, Past, Record, Retention, Rule};

@@ -24,7 +24,7 @@ async fn start() -> Member {
         it.client_urls = vec![url.clone()];
         it.free_bytes_min = 0;
     });
-    let listeners = Listeners { peer: Vec::new(), client: vec![client] };
+    let listeners = Listeners::new(Vec::new(), vec![client]);
     let server = Server::start_on(options, listeners).await.unwrap();
     server.handle().raft().read_index().await.unwrap();
     Member { _server: server, _directory: directory, url }

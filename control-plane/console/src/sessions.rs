@@ -72,7 +72,8 @@ impl Sessions {
     ) -> Result<(String, Timestamp), Status> {
         let code = new_token(user)?;
         let keys = self.keys(CODES, &code, "")?;
-        let issued = Range { count_only: true, ..Range::new(KeyRange::prefix(keys.owner_prefix.clone())) };
+        let issued =
+            Range::new(KeyRange::prefix(keys.owner_prefix.clone())).configure(|it| it.count_only = true);
         if usize::try_from(with_timeout(self.kv.range(issued)).await?.count)
             .is_ok_and(|count| count >= limits::RECORDS_PER_TENANT_MAX)
         {
@@ -193,7 +194,7 @@ impl Sessions {
     }
 
     async fn end_oldest(&self, owner_prefix: &str) -> Result<(), Status> {
-        let range = Range { keys_only: true, ..Range::new(KeyRange::prefix(owner_prefix.to_owned())) };
+        let range = Range::new(KeyRange::prefix(owner_prefix.to_owned())).configure(|it| it.keys_only = true);
         let mut all = with_timeout(self.kv.range(range)).await?.kvs;
         all.sort_by_key(|record| std::cmp::Reverse(record.create_revision));
         for old in all.into_iter().skip(limits::RECORDS_PER_TENANT_MAX) {

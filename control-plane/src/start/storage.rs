@@ -85,7 +85,7 @@ async fn start_member(plan: &mut Plan) -> Result<store::Server, Error> {
             store::Server::start_with(options, store::Listeners::default(), host.store.clone())
         }
         (_, Some(listener)) => {
-            store::Server::start_on(options, store::Listeners { peer: vec![listener], client: Vec::new() })
+            store::Server::start_on(options, store::Listeners::new(vec![listener], Vec::new()))
         }
         (Mode::Fixture(dependencies), None) => {
             let listeners = store::Listeners::bind(&options)?;
@@ -165,11 +165,8 @@ fn connect(plan: &Plan) -> Result<RemoteKv, Error> {
     } else {
         CertificateRole::Store.issue(&options.operations(), pki)?.read()?
     };
-    let options = remote::Options {
-        endpoints: options.etcd_servers.clone(),
-        tls: Some(client_tls(pki, identity)),
-        ..remote::Options::default()
-    };
+    let options =
+        remote::Options::new(&options.etcd_servers).configure(|it| it.tls = Some(client_tls(pki, identity)));
     RemoteKv::new(options).map_err(|why| Error::Options(format!("etcdServers: {why}")))
 }
 

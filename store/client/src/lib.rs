@@ -98,6 +98,7 @@ impl KeyRange {
 
 /// A read of a range of keys in key order.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Range {
     /// The keys to read.
     pub keys: KeyRange,
@@ -124,6 +125,13 @@ impl Range {
             count_only: false,
             serializable: false,
         }
+    }
+
+    /// Applies `change` and returns the result, to set fields within an expression.
+    #[must_use]
+    pub fn configure(mut self, change: impl FnOnce(&mut Self)) -> Self {
+        change(&mut self);
+        self
     }
 }
 
@@ -339,6 +347,7 @@ pub enum WatchMessage {
 
 /// A request to watch.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Watch {
     /// The keys to watch.
     pub keys: KeyRange,
@@ -348,6 +357,20 @@ pub struct Watch {
     pub prev_kv: bool,
     /// Periodically deliver [`WatchMessage::Progress`] while the watch is idle.
     pub progress: bool,
+}
+
+impl Watch {
+    /// A watch of `keys` from revision `start`, or from the next change if `start` is 0.
+    pub fn new(keys: KeyRange, start: Revision) -> Self {
+        Self { keys, start, prev_kv: false, progress: false }
+    }
+
+    /// Applies `change` and returns the result, to set fields within an expression.
+    #[must_use]
+    pub fn configure(mut self, change: impl FnOnce(&mut Self)) -> Self {
+        change(&mut self);
+        self
+    }
 }
 
 /// A watch stream. It ends after an error: [`Error::Compacted`] if the required history is gone,

@@ -89,7 +89,7 @@ impl History<'_> {
     /// Reads a range at a point in time.
     pub async fn range(self, range: Range, moment: PointInTime) -> Result<RangeResult, Error> {
         let revision = self.resolve(&range.keys, moment).await?;
-        let range = Range { revision, ..range };
+        let range = range.configure(|it| it.revision = revision);
         validate::range(&range)?;
         self.member.read_index().await?;
         Ok(retry_if_auth_changes!(self.member, |member| {

@@ -344,14 +344,14 @@ fn compare(record: &CompareRecord<'_>, source: &Bytes) -> Result<Compare, codec:
 
 fn op(record: &OpRecord<'_>, source: &Bytes) -> Result<Op, codec::Error> {
     Ok(match record {
-        OpRecord::Range { keys: range, revision, limit, keys_only, count_only } => Op::Range(Range {
-            keys: keys(range, source),
-            revision: Revision(*revision),
-            limit: usize::try_from(*limit).unwrap_or(usize::MAX),
-            keys_only: *keys_only,
-            count_only: *count_only,
-            serializable: false,
-        }),
+        OpRecord::Range { keys: range, revision, limit, keys_only, count_only } => {
+            Op::Range(Range::new(keys(range, source)).configure(|it| {
+                it.revision = Revision(*revision);
+                it.limit = usize::try_from(*limit).unwrap_or(usize::MAX);
+                it.keys_only = *keys_only;
+                it.count_only = *count_only;
+            }))
+        }
         OpRecord::Put { key, value, lease, prev_kv, ignore_value, ignore_lease } => Op::Put {
             key: source.slice_ref(key),
             value: source.slice_ref(value),

@@ -46,8 +46,7 @@ impl Handle {
         after: Option<Revision>,
     ) -> Result<ChangeStream, Error> {
         let start = Revision(after.map_or(0, |after| after.0.saturating_add(1)));
-        let watch =
-            Watch { keys: KeyRange::prefix(to_bytes(prefix)), start, prev_kv: false, progress: false };
+        let watch = Watch::new(KeyRange::prefix(to_bytes(prefix)), start);
         Ok(flatten(self.watch(watch).await?))
     }
 }

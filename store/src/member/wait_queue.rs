@@ -168,7 +168,7 @@ impl QueueKey {
         mut guard: Option<&mut DeleteOnDrop>,
     ) -> Result<Revision, LockError> {
         loop {
-            let read = Range { keys_only: true, ..Range::new(KeyRange::prefix(prefix(name))) };
+            let read = Range::new(KeyRange::prefix(prefix(name))).configure(|it| it.keys_only = true);
             // Read in a separate request context, so that the memory reserved for the response is released
             // before the potentially long wait.
             let queue = in_context(Arc::default(), handle.range(read)).await?;
@@ -250,7 +250,7 @@ async fn changed(
     after: Revision,
     kind: Option<ChangeKind>,
 ) -> Result<(), Error> {
-    let watch = Watch { keys, start: Revision(after.0 + 1), prev_kv: false, progress: false };
+    let watch = Watch::new(keys, Revision(after.0 + 1));
     let mut changes = match handle.watch(watch).await {
         Err(Error::Compacted { .. }) => return Ok(()),
         other => other?,

@@ -55,14 +55,13 @@ pub fn range(request: pb::RangeRequest) -> Result<(Range, Option<Shaping>), Stat
         SortOrder::Descend => Some((target, true)),
     };
     let limit = usize::try_from(request.limit).unwrap_or(0);
-    let mut range = Range {
-        keys: non_empty_keys(request.key, request.range_end)?,
-        revision: Revision(request.revision.max(0)),
-        limit,
-        keys_only: request.keys_only,
-        count_only: request.count_only,
-        serializable: request.serializable,
-    };
+    let mut range = Range::new(non_empty_keys(request.key, request.range_end)?).configure(|it| {
+        it.revision = Revision(request.revision.max(0));
+        it.limit = limit;
+        it.keys_only = request.keys_only;
+        it.count_only = request.count_only;
+        it.serializable = request.serializable;
+    });
     let shaping = Shaping {
         sort,
         min_mod: request.min_mod_revision,

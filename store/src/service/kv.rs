@@ -136,17 +136,16 @@ struct StreamedRange {
 impl StreamedRange {
     async fn page(mut self) -> Result<(pb::RangeStreamResponse, Option<Self>), Status> {
         let left = if self.range.limit == 0 { usize::MAX } else { self.range.limit };
-        let requested = Range {
-            limit: left.min(RANGE_STREAM_KEYS),
+        let requested = self.range.clone().configure(|it| {
+            it.limit = left.min(RANGE_STREAM_KEYS);
             // Later pages can be serializable, because reading the first page already ensured that this
             // member is up to date.
-            serializable: self.range.serializable || self.pinned.is_some(),
-            revision: self.pinned.map_or(self.range.revision, |(at, _)| at),
-            ..self.range.clone()
-        };
+            it.serializable = self.range.serializable || self.pinned.is_some();
+            it.revision = self.pinned.map_or(self.range.revision, |(at, _)| at);
+        });
         if self.range.count_only {
             let result =
-                self.api.handle.range(Range { limit: 0, ..requested }).await.map_err(error::status)?;
+                self.api.handle.range(requested.configure(|it| it.limit = 0)).await.map_err(error::status)?;
             return Ok((
                 stream_response(convert::range_response(self.api.header(result.revision), result)),
                 None,
@@ -168,14 +167,13 @@ impl StreamedRange {
             return Ok((stream_response(page), Some(self)));
         }
         if result.more {
-            let uncounted = Range {
-                keys: self.range.keys.clone(),
-                revision: at,
-                count_only: true,
-                limit: 0,
-                serializable: true,
-                ..requested
-            };
+            let uncounted = requested.configure(|it| {
+                it.keys = self.range.keys.clone();
+                it.revision = at;
+                it.count_only = true;
+                it.limit = 0;
+                it.serializable = true;
+            });
             self.count += self.api.handle.range(uncounted).await.map_err(error::status)?.count;
         }
         result.count = self.count;

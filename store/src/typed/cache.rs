@@ -68,7 +68,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Collection<T> {
     async fn read_pages(&self) -> Result<Snapshot<T>, StoreError> {
         let mut snapshot =
             Snapshot { revision: Revision(0), entries: OrdMap::new(), undecodable: OrdMap::new() };
-        let mut range = Range { limit: TYPED_PAGE_KEYS, ..Range::new(self.keys()) };
+        let mut range = Range::new(self.keys()).configure(|it| it.limit = TYPED_PAGE_KEYS);
         loop {
             let page = self.kv.page(range.clone()).await?;
             if range.revision == Revision(0) {
@@ -93,11 +93,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Collection<T> {
         let mut backoff = retry::RECONNECT.backoff();
         loop {
             let start = Revision(snapshot.revision.0 + 1);
-            let mut error = match self
-                .kv
-                .watch(Watch { keys: self.keys(), start, prev_kv: false, progress: false })
-                .await
-            {
+            let mut error = match self.kv.watch(Watch::new(self.keys(), start)).await {
                 Ok(messages) => self.apply_changes(messages, &mut snapshot, sender).await,
                 // An embedded member never restarts. A remote client connects lazily, so it reports a stopped
                 // member in the stream instead.

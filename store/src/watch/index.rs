@@ -193,7 +193,7 @@ mod tests {
             KeyRange::Interval { start: "a/a".into(), end: "a/b".into() },
             KeyRange::From("a/a".into()),
         ];
-        let watch = |keys| Watch { keys, start: Revision(0), prev_kv: false, progress: false };
+        let watch = |keys| Watch::new(keys, Revision(0));
         let watchers = ranges.map(|keys| Arc::new(Watcher::new(&watch(keys), 1)));
         let mut index = Index::default();
         let check = |index: &Index, watchers: &[Arc<Watcher>]| {

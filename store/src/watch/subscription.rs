@@ -530,7 +530,7 @@ mod tests {
 
     fn subscribe(store: &Arc<Store>, start: i64) -> Subscription {
         let keys = KeyRange::Key("k".into());
-        let watch = Watch { keys, start: Revision(start), prev_kv: false, progress: false };
+        let watch = Watch::new(keys, Revision(start));
         Subscription::new(store.clone(), &watch).unwrap()
     }
 

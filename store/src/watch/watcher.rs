@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn a_queue_that_is_not_read_is_dropped_when_memory_is_scarce() {
         let keys = store_client::KeyRange::Key("k".into());
-        let watch = Watch { keys, start: store_client::Revision(0), prev_kv: false, progress: false };
+        let watch = Watch::new(keys, store_client::Revision(0));
         let watcher = Watcher::new(&watch, 1);
         let total = Arc::default();
         let push = |revision, scarce| {

@@ -223,7 +223,7 @@ async fn three_members_restored_from_one_image_are_one_cluster_and_others_are_no
     let mut servers = BTreeMap::new();
     for name in ["a", "b", "c"] {
         let options = quick(Options::member(name, scratch.path().join(name), founders.clone()));
-        let listeners = Listeners { peer: vec![sockets[name].0.try_clone().unwrap()], client: Vec::new() };
+        let listeners = Listeners::new(vec![sockets[name].0.try_clone().unwrap()], Vec::new());
         servers.insert(name, Server::start_on(options, listeners).await.unwrap());
     }
     let kv = servers["b"].handle();
@@ -248,7 +248,7 @@ async fn three_members_restored_from_one_image_are_one_cluster_and_others_are_no
     std::fs::write(joining.join("member.json"), identity.to_string()).unwrap();
     let options = quick(Options::member("d", &joining, urls(&["a", "b", "c", "d"])))
         .configure(|it| it.cluster_state = store::ClusterState::Existing);
-    let listeners = Listeners { peer: vec![sockets["d"].0.try_clone().unwrap()], client: Vec::new() };
+    let listeners = Listeners::new(vec![sockets["d"].0.try_clone().unwrap()], Vec::new());
     servers.insert("d", Server::start_on(options, listeners).await.unwrap());
     assert_same_hash(&servers, kv.read_revision().await.unwrap()).await;
     for server in servers.values() {

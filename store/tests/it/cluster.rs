@@ -87,7 +87,7 @@ impl Cluster {
                     it.listen_client = vec![client.local_addr().unwrap()];
                     it.client_urls = vec![client_url.clone()];
                 });
-            let listeners = Listeners { peer: vec![peer], client: vec![client] };
+            let listeners = Listeners::new(vec![peer], vec![client]);
             let server = Server::start_with(options.clone(), listeners, dependencies.clone()).await.unwrap();
             cluster.options.insert(name.to_owned(), options);
             cluster.servers.insert(name.to_owned(), server);
@@ -290,7 +290,7 @@ async fn a_member_that_moved_does_not_put_its_old_address_back() {
         it.listen_client = vec![client.local_addr().unwrap()];
         it.client_urls = vec![client_url.clone()];
     });
-    let listeners = Listeners { peer: vec![peer], client: vec![client] };
+    let listeners = Listeners::new(vec![peer], vec![client]);
     let server = Server::start_with(options, listeners, dependencies).await.unwrap();
     cluster.servers.insert("c".to_owned(), server);
     let found = wait_for("it to say where it serves clients now", || {
@@ -429,7 +429,7 @@ async fn promotion_survives_an_unstarted_member_and_loss_of_the_adding_member() 
     let id = raft::MemberId(add(&peer_url).await);
     drop(cluster.servers.remove("a"));
     let options = cluster.joining(peer_url).configure(|it| it.listen_peer = vec![peer.local_addr().unwrap()]);
-    let _server = Server::start_on(options, Listeners { peer: vec![peer], client: vec![] }).await.unwrap();
+    let _server = Server::start_on(options, Listeners::new(vec![peer], vec![])).await.unwrap();
     wait_for("the new member to vote", || {
         let members = cluster.handle("b").raft().status().members;
         members.get(&id).is_some_and(|(_, votes)| *votes).then_some(())
@@ -446,7 +446,7 @@ async fn a_learner_sends_clients_elsewhere() {
     let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url.clone()], is_learner: true };
     members.member_add(request).await.unwrap();
     let options = cluster.joining(peer_url).configure(|it| it.client_urls = vec![client_url.clone()]);
-    let listeners = Listeners { peer: vec![peer], client: vec![client] };
+    let listeners = Listeners::new(vec![peer], vec![client]);
     let server = Server::start_on(options, listeners).await.unwrap();
     wait_for("it to know what it is", || server.handle().raft().is_learner().then_some(())).await;
     request_snapshot(&client_url).await.unwrap();
@@ -485,7 +485,7 @@ async fn a_snapshot_needs_the_data_but_no_quorum() {
         it.backup_dir = Some(backups.clone());
         it.backup_interval_s = 1;
     });
-    let listeners = Listeners { peer: vec![bind().0], client: vec![client] };
+    let listeners = Listeners::new(vec![bind().0], vec![client]);
     let server = Server::start_on(options, listeners).await.unwrap();
     let joining = server.handle();
     let (remote, embedded) = tokio::join!(request_snapshot(&client_url), joining.maintenance().image());
@@ -518,8 +518,7 @@ async fn leases_outlive_the_leader_and_then_expire() {
 async fn a_remote_watch_resumes_on_another_member() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;
-    let kv = RemoteKv::new(remote::Options { endpoints: cluster.client_urls.clone(), ..Default::default() })
-        .unwrap();
+    let kv = RemoteKv::new(remote::Options::new(&cluster.client_urls)).unwrap();
     put_with_retries(&kv, "k", "first").await;
     let mut streams: Vec<_> = futures::stream::iter(0..3)
         .then(|_| async { kv.watch(watch_prefix("k", 1)).await.unwrap() })

@@ -209,7 +209,7 @@ async fn two_of_three_corrupt_members_cause_no_acks_or_wrong_responses() {
     let (put, read) = tokio::time::timeout(DEADLINE, both).await.unwrap();
     put.unwrap_err();
     read.unwrap_err();
-    let all = Range { serializable: true, ..Range::new(KeyRange::prefix("k")) };
+    let all = Range::new(KeyRange::prefix("k")).configure(|it| it.serializable = true);
     let response = kv.range(all).await.unwrap();
     assert_eq!(response.kvs.len(), 50);
     assert!(response.kvs.iter().all(|kv| kv.value == "right"), "{response:?}");

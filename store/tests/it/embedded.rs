@@ -197,7 +197,9 @@ async fn stop_releases_the_directory_while_it_is_in_use() {
         last = piece;
     }
     assert_stopped(last.map(|(_, left)| left));
-    assert_stopped(store.range(Range { serializable: true, ..Range::new(KeyRange::Key("0".into())) }).await);
+    assert_stopped(
+        store.range(Range::new(KeyRange::Key("0".into())).configure(|it| it.serializable = true)).await,
+    );
     assert_eq!(store.raft().status().leader, None);
     assert!(restarted.handle().get("0").await.unwrap().is_some());
     restarted.stop().await.unwrap();
@@ -244,7 +246,7 @@ async fn a_handle_to_a_stopped_or_dropped_server_fails_and_does_not_lead() {
         assert_stopped(store.get("key").await);
         assert_stopped(store.put("key", "value").await);
         assert_stopped(
-            store.range(Range { serializable: true, ..Range::new(KeyRange::Key("key".into())) }).await,
+            store.range(Range::new(KeyRange::Key("key".into())).configure(|it| it.serializable = true)).await,
         );
         assert_stopped(store.lease_keep_alive(session.lease()).await);
         assert_stopped(store.watch_prefix("", None).await.map(drop));

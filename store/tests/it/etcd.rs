@@ -23,7 +23,7 @@ async fn a_remote_store_passes_the_suite() {
         let directory = scratch.path().join(count.fetch_add(1, Ordering::SeqCst).to_string());
         let (server, url) = serve(&directory).await;
         servers.lock().unwrap().push(server);
-        RemoteKv::new(remote::Options { endpoints: vec![url], ..Default::default() }).unwrap()
+        RemoteKv::new(remote::Options::new([url])).unwrap()
     })
     .await;
 }

@@ -276,7 +276,10 @@ async fn the_window_holds_after_a_restart() {
     assert_eq!(list(&kv, "k", old.0).await, ["k=old"], "the clock may be wrong");
     skip(1800).await;
     wait_for("the past to be forgotten", || {
-        let range = Range { revision: old, serializable: true, ..Range::new(KeyRange::Key("k".into())) };
+        let range = Range::new(KeyRange::Key("k".into())).configure(|it| {
+            it.revision = old;
+            it.serializable = true;
+        });
         let read = futures::FutureExt::now_or_never(kv.range(range))?;
         matches!(read, Err(store_client::Error::Compacted { .. })).then_some(())
     })
@@ -308,7 +311,7 @@ async fn compacted_revisions_remain_until_expired_or_removed() {
     delete(&kv, KeyRange::Key("k".into())).await;
     let new = put(&kv, "other", "new").await;
     kv.compact(new).await.unwrap();
-    let refused = kv.range(Range { revision: old, ..one() }).await;
+    let refused = kv.range(one().configure(|it| it.revision = old)).await;
     assert!(
         matches!(refused, Err(store_client::Error::Compacted { oldest }) if oldest == new),
         "{refused:?}"

@@ -44,14 +44,12 @@ impl Generator {
 
     fn range(&mut self, newest: i64) -> Range {
         let revision = if self.0.random_bool(0.3) { self.0.random_range(0..newest + 2) } else { 0 };
-        Range {
-            keys: self.keys(),
-            revision: Revision(revision),
-            limit: self.0.random_range(0..4),
-            keys_only: self.0.random_bool(0.2),
-            count_only: self.0.random_bool(0.2),
-            serializable: false,
-        }
+        Range::new(self.keys()).configure(|it| {
+            it.revision = Revision(revision);
+            it.limit = self.0.random_range(0..4);
+            it.keys_only = self.0.random_bool(0.2);
+            it.count_only = self.0.random_bool(0.2);
+        })
     }
 
     fn compare(&mut self, newest: i64) -> Compare {
@@ -153,7 +151,7 @@ fn on_machine(command: &Command, response: Response) -> String {
 /// Collects the watch events for all keys from `start` through `until`. A later change must exist.
 async fn watched(kv: &impl Kv, start: i64, until: i64) -> Vec<String> {
     let keys = KeyRange::From(Bytes::new());
-    let watch = Watch { keys, start: Revision(start), prev_kv: true, progress: false };
+    let watch = Watch::new(keys, Revision(start)).configure(|it| it.prev_kv = true);
     let mut stream = match kv.watch(watch).await {
         Ok(stream) => stream,
         Err(error) => return vec![format!("{error:?}")],

@@ -32,7 +32,7 @@ impl Store {
     /// Returns the number of holders and waiters of a lock or election.
     async fn queued(&self, name: &str) -> i64 {
         let keys = KeyRange::prefix(format!("{name}/"));
-        self.handle.range(Range { count_only: true, ..Range::new(keys) }).await.unwrap().count
+        self.handle.range(Range::new(keys).configure(|it| it.count_only = true)).await.unwrap().count
     }
 
     async fn wait_queued(&self, name: &str, count: i64) {

@@ -66,7 +66,7 @@ impl Scene {
         });
         let (is_connected, mut tasks) = (watch::Sender::new(false), JoinSet::new());
         tasks.spawn(proxy(front, options.listen_peer[0], is_connected.subscribe()));
-        let listeners = Listeners { peer: vec![peer], client: vec![client] };
+        let listeners = Listeners::new(vec![peer], vec![client]);
         let server = Server::start_on(options.clone(), listeners).await.unwrap();
         (Self { cluster, options, is_connected, _proxy: tasks }, server)
     }
@@ -112,7 +112,7 @@ async fn proxy(front: TcpListener, back: SocketAddr, is_connected: watch::Receiv
 async fn a_joining_member_reports_only_its_status() {
     let (scene, server) = Scene::start().await;
     let member = server.handle();
-    let old = Range { serializable: true, ..Range::new(KeyRange::Key("old".into())) };
+    let old = Range::new(KeyRange::Key("old".into())).configure(|it| it.serializable = true);
     let txn = Txn { success: vec![Op::Range(old.clone())], ..Txn::default() };
     let embedded = join_all([
         member.range(old.clone()).map(|result| ("range", result.map(drop))).boxed(),

@@ -62,7 +62,10 @@ fn floor(local: &Local, prefix: &'static str) -> i64 {
 }
 
 fn at(keys: KeyRange, revision: i64) -> Range {
-    Range { revision: Revision(revision), limit: usize::MAX, ..Range::new(keys) }
+    Range::new(keys).configure(|it| {
+        it.revision = Revision(revision);
+        it.limit = usize::MAX;
+    })
 }
 
 fn all_changes(local: &Local, keys: &KeyRange, limit: usize) -> Vec<Record> {

@@ -154,12 +154,11 @@ impl Script {
                 Ok(format!("granted {} renewed {renewed} keys {:?}\n", lease.granted_ttl_s, lease.keys))
             }
             "watch" => {
-                let watch = Watch {
-                    keys: keys(words[1]),
-                    start: Revision(option(&words, "start").map_or(0, |start| start.parse().unwrap())),
-                    prev_kv: words.contains(&"prev"),
-                    progress: false,
-                };
+                let watch = Watch::new(
+                    keys(words[1]),
+                    Revision(option(&words, "start").map_or(0, |start| start.parse().unwrap())),
+                )
+                .configure(|it| it.prev_kv = words.contains(&"prev"));
                 let subscription = self.local.subscribe(watch)?;
                 self.watches.insert(words[0].to_owned(), subscription);
                 Ok(String::new())
@@ -229,14 +228,12 @@ fn op(text: &str) -> Op {
             ignore_lease: has("keep-lease"),
         },
         "del" => Op::Delete { keys: keys(words[1]), prev_kv: has("prev") },
-        "get" => Op::Range(Range {
-            keys: keys(words[1]),
-            revision: Revision(option(&words, "rev").map_or(0, |revision| revision.parse().unwrap())),
-            limit: option(&words, "limit").map_or(0, |limit| limit.parse().unwrap()),
-            keys_only: has("keys"),
-            count_only: has("count"),
-            serializable: false,
-        }),
+        "get" => Op::Range(Range::new(keys(words[1])).configure(|it| {
+            it.revision = Revision(option(&words, "rev").map_or(0, |revision| revision.parse().unwrap()));
+            it.limit = option(&words, "limit").map_or(0, |limit| limit.parse().unwrap());
+            it.keys_only = has("keys");
+            it.count_only = has("count");
+        })),
         other => panic!("unknown operation {other}"),
     }
 }

@@ -66,7 +66,7 @@ pub async fn listen_with(
 ) -> (Server, SocketAddr) {
     let client = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = client.local_addr().unwrap();
-    let listeners = Listeners { peer: Vec::new(), client: vec![client] };
+    let listeners = Listeners::new(Vec::new(), vec![client]);
     (Server::start_with(options(address), listeners, dependencies).await.unwrap(), address)
 }
 
@@ -250,10 +250,10 @@ async fn a_page_does_not_visit_the_keys_behind_it() {
     for key in ["k1", "k2", "k3"] {
         put(&kv, key, "old").await;
     }
-    let first = kv.page(Range { limit: 2, ..Range::new(KeyRange::prefix("k")) }).await.unwrap();
+    let first = kv.page(Range::new(KeyRange::prefix("k")).configure(|it| it.limit = 2)).await.unwrap();
     assert_eq!((first.kvs.len(), first.count, first.more), (2, 2, true));
     put(&kv, "k3", "new").await;
-    let rest = Range { revision: first.revision, ..Range::new(KeyRange::From("k3".into())) };
+    let rest = Range::new(KeyRange::From("k3".into())).configure(|it| it.revision = first.revision);
     let second = kv.page(rest).await.unwrap();
     assert_eq!((&second.kvs[0].value[..], second.more), (&b"old"[..], false));
 }
@@ -263,7 +263,7 @@ async fn history_with_previous_values_comes_one_revision_at_a_time() {
     let (_scratch, _server, kv) = lone_member().await;
     put(&kv, "k", "0").await;
     let revisions = [put(&kv, "k", "1").await, put(&kv, "k", "2").await, put(&kv, "k", "3").await];
-    let watch = Watch { keys: KeyRange::prefix("k"), start: revisions[0], prev_kv: true, progress: false };
+    let watch = Watch::new(KeyRange::prefix("k"), revisions[0]).configure(|it| it.prev_kv = true);
     let mut messages = kv.watch(watch).await.unwrap().skip(1);
     for (expected, before) in revisions.into_iter().zip(["0", "1", "2"]) {
         let Some(Ok(WatchMessage::Changes { revision, changes })) = messages.next().await else {

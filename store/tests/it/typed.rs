@@ -8,11 +8,11 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
+use store::client::remote::{self, RemoteKv};
 use store::limits::{TYPED_CONFLICTS_MAX, TYPED_PAGE_KEYS, TYPED_REQUEST_ATTEMPTS};
 use store::typed::{Cache, Collection, Error, Snapshot};
 use store::{CancellationToken, Listeners, Options, Server};
 use store_client::memory::MemoryKv;
-use store_client::remote::{self, RemoteKv};
 use store_client::testing::DEADLINE;
 use store_client::{
     Error as StoreError, Kv, Lease, LeaseId, Op, Outage, Range, RangeResult, Revision, Txn, TxnResult, Watch,
@@ -155,10 +155,10 @@ fn content(snapshot: &Snapshot<u64>) -> Vec<(&str, u64)> {
 async fn collections_work_on_an_embedded_and_on_a_remote_store() {
     let socket = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoints = vec![format!("http://{}", socket.local_addr().unwrap())];
-    let listeners = Listeners { client: vec![socket], ..Listeners::default() };
+    let listeners = Listeners::new(Vec::new(), vec![socket]);
     let server = Server::start_on(Options::in_memory(), listeners).await.unwrap();
     let store = server.handle();
-    let remote = RemoteKv::new(remote::Options { endpoints, ..remote::Options::default() }).unwrap();
+    let remote = RemoteKv::new(remote::Options::new(endpoints)).unwrap();
 
     for numbers in [Collection::<u64>::new(store.clone(), "embedded/"), Collection::new(remote, "remote/")] {
         let first = numbers.put("x", &1).await.unwrap();

@@ -34,7 +34,7 @@ pub fn run(mut bytes: &[u8]) {
     let all = Range::new(KeyRange::From(Bytes::from_static(b"\0")));
     let taken = Reservation::unlimited();
     for revision in [0, 1, machine.revisions().current] {
-        let range = Range { revision: Revision(revision), ..all.clone() };
+        let range = all.clone().configure(|it| it.revision = Revision(revision));
         let _kvs = machine.range(&Caller::Trusted, &range, Blocking::Allowed, &taken);
         let _hash = machine.hash(Revision(revision));
     }

@@ -36,7 +36,7 @@ impl Rotator {
     async fn watch(&self, last_failure: &mut String) -> Result<(), Status> {
         let (store, member): (&dyn Kv, u64) = (&self.member, self.member.member_id().0);
         let keys = KeyRange::prefix(state::PREFIX);
-        let watch = Watch { keys, start: Revision(0), prev_kv: false, progress: false };
+        let watch = Watch::new(keys, Revision(0));
         let mut messages = store.watch(watch).await.map_err(state::unavailable)?;
         // The first message confirms the watch, and triggers the initial read.
         while let Some(message) = messages.next().await {

@@ -124,7 +124,10 @@ pub(super) async fn page(
     revision: i64,
     limit: usize,
 ) -> Result<(Vec<KeyValue>, Option<KeyRange>), Status> {
-    let range = Range { revision: Revision(revision), limit, ..Range::new(keys.clone()) };
+    let range = Range::new(keys.clone()).configure(|it| {
+        it.revision = Revision(revision);
+        it.limit = limit;
+    });
     let store = core.storage.encrypted.raw();
     let reading = match store.past().filter(|_| revision > 0) {
         Some(past) => past.page_at(range),

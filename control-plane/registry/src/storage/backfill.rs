@@ -61,7 +61,10 @@ impl Storage {
 
     async fn history(&self, cache: &Cache, after: i64, until: i64) -> Result<History, Error> {
         let keys = KeyRange::prefix(cache.location.prefix.clone());
-        let watch = Watch { keys, start: Revision(after + 1), prev_kv: true, progress: true };
+        let watch = Watch::new(keys, Revision(after + 1)).configure(|it| {
+            it.prev_kv = true;
+            it.progress = true;
+        });
         collect(cache, self.kv.watch(watch).await?, after, until).await
     }
 }

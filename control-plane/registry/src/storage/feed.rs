@@ -127,7 +127,7 @@ impl Feed {
             return error;
         }
         let start = if reached == 0 { Revision(0) } else { Revision(reached + 1) };
-        let request = Watch { keys: KeyRange::From(Bytes::new()), start, prev_kv: false, progress: true };
+        let request = Watch::new(KeyRange::From(Bytes::new()), start).configure(|it| it.progress = true);
         let mut stream = match self.kv.watch(request).await {
             Ok(stream) => stream,
             Err(error) => return error,

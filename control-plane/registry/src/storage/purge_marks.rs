@@ -32,7 +32,7 @@ impl Storage {
         let mut purged = vec![false; values.len()];
         loop {
             let keys = KeyRange::Interval { start, end: end.clone() };
-            let range = Range { limit: limits::RANGE_CHUNK, ..Range::new(keys) };
+            let range = Range::new(keys).configure(|it| it.limit = limits::RANGE_CHUNK);
             let marks = self.query(self.encrypted.raw().page(range)).await?;
             let kept: HashMap<&[u8], i64> =
                 marks.kvs.iter().map(|mark| (&mark.key[PURGED.len()..], oldest_readable(mark))).collect();

@@ -211,14 +211,20 @@ impl Storage {
     /// Whether any key in the store has this prefix.
     pub(crate) async fn has_keys(&self, prefix: &str) -> Result<bool, Status> {
         let keys = KeyRange::prefix(Bytes::copy_from_slice(prefix.as_bytes()));
-        let read = Range { limit: 1, keys_only: true, ..Range::new(keys) };
+        let read = Range::new(keys).configure(|it| {
+            it.limit = 1;
+            it.keys_only = true;
+        });
         Ok(!self.query(self.kv.range(read)).await?.kvs.is_empty())
     }
 
     /// Counts the keys with this prefix at a revision.
     pub(crate) async fn count_keys(&self, prefix: &str, revision: i64) -> Result<usize, Status> {
         let keys = KeyRange::prefix(Bytes::copy_from_slice(prefix.as_bytes()));
-        let read = Range { revision: Revision(revision), count_only: true, ..Range::new(keys) };
+        let read = Range::new(keys).configure(|it| {
+            it.revision = Revision(revision);
+            it.count_only = true;
+        });
         usize::try_from(self.query(self.kv.range(read)).await?.count).map_err(Status::internal)
     }
 
@@ -285,7 +291,10 @@ impl Storage {
         };
         let page = |start: Bytes, revision: Revision| {
             let keys = KeyRange::Interval { start, end: end.clone() };
-            self.kv.page(Range { revision, limit: limits::RANGE_CHUNK, ..Range::new(keys) })
+            self.kv.page(Range::new(keys).configure(|it| {
+                it.revision = revision;
+                it.limit = limits::RANGE_CHUNK;
+            }))
         };
         let mut found = page(format!("{prefix}{start}").into(), revision).await?;
         let at = if revision.0 == 0 { found.revision } else { revision };

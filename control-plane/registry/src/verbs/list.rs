@@ -293,6 +293,9 @@ async fn from_store(
 async fn count(core: &Core, prefix: &str, start: String, revision: i64) -> Option<usize> {
     let KeyRange::Interval { end, .. } = KeyRange::prefix(prefix.to_owned()) else { return None };
     let keys = KeyRange::Interval { start: start.into(), end };
-    let read = Range { revision: Revision(revision), count_only: true, ..Range::new(keys) };
+    let read = Range::new(keys).configure(|it| {
+        it.revision = Revision(revision);
+        it.count_only = true;
+    });
     core.storage.query(core.storage.kv.range(read)).await.ok()?.count.try_into().ok()
 }

@@ -38,7 +38,7 @@ pub(super) async fn delete(
     let (resource, name) = (row.group_resource(), &target.name);
     let location = row.location.as_ref().ok_or_else(Status::no_such_resource)?;
     let key = core.storage.key(location, &target.scope.namespace, name);
-    let read = Range { keys_only: true, ..Range::new(KeyRange::Key(key.clone())) };
+    let read = Range::new(KeyRange::Key(key.clone())).configure(|it| it.keys_only = true);
     let found = core.storage.query(core.storage.kv.range(read)).await?;
     let revision = found.kvs.first().ok_or_else(|| Status::not_found(&resource, name))?.mod_revision.0;
     let side = fence::txn_extras(core, options.fence.as_ref(), true).await?;

@@ -267,7 +267,7 @@ async fn all_objects_are_readable_after_a_kms_outage() {
     for server in [&other, &late] {
         assert_eq!(server.list("secrets", ListOptions::default()).await.unwrap().items.len(), 3);
     }
-    let kept = Range { revision: Revision(0), ..Range::new(KeyRange::prefix(PREFIX)) };
+    let kept = Range::new(KeyRange::prefix(PREFIX)).configure(|it| it.revision = Revision(0));
     assert!(cluster.kv.range(kept).await.unwrap().kvs.iter().all(|kv| !has_plain_text(&kv.value)));
 }
 
@@ -288,7 +288,7 @@ async fn past_secrets_are_kept_encrypted_and_one_without_its_key_fails_alone() {
     world.create("secrets", secret("newest")).await.unwrap();
     world.outlive_window().await;
     let registry::past::PointInTime::Revision(first) = early else { unreachable!() };
-    let old = Range { revision: Revision(first), ..Range::new(KeyRange::prefix(PREFIX)) };
+    let old = Range::new(KeyRange::prefix(PREFIX)).configure(|it| it.revision = Revision(first));
     let old = cluster.kv.past().unwrap().page_at(old).await.unwrap();
     assert!(old.kvs.len() == 1 && !has_plain_text(&old.kvs[0].value));
     assert_eq!(world.value_at(late, "secrets", "old").await.unwrap_err().code, 410);

@@ -46,7 +46,7 @@ impl Journal {
     /// Watches the store and returns the reason why the watch ended.
     async fn follow(&self, store: &store::Handle) -> String {
         let start = Revision(self.0.lock().revision + 1);
-        let all = Watch { keys: KeyRange::From(Vec::new().into()), start, prev_kv: false, progress: false };
+        let all = Watch::new(KeyRange::From(Vec::new().into()), start);
         let mut messages = match Kv::watch(store, all).await {
             Ok(messages) => messages,
             Err(why) => return why.to_string(),

@@ -336,12 +336,7 @@ async fn settled_revision(store: &kontiki::store::Handle) -> Revision {
 /// Reports the changes after the revision `start` to the run.
 async fn observe(run: chaos::Shared, start: Revision, store: kontiki::store::Handle) {
     let follow = async {
-        let all = Watch {
-            keys: KeyRange::From(Vec::new().into()),
-            start: Revision(1),
-            prev_kv: false,
-            progress: false,
-        };
+        let all = Watch::new(KeyRange::From(Vec::new().into()), Revision(1));
         let (mut messages, mut objects) = (Kv::watch(&store, all).await?, Objects::default());
         while let Some(message) = messages.next().await {
             let WatchMessage::Changes { changes, .. } = message? else { continue };

@@ -58,6 +58,7 @@ impl std::fmt::Debug for Tls {
 /// Options of a [`RemoteKv`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Options {
     /// The members' client URLs: `http://host:port` or `https://host:port`.
     pub endpoints: Vec<String>,
@@ -86,6 +87,20 @@ impl Default for Options {
             request_timeout_ms: 10_000,
             resume_timeout_ms: 30_000,
         }
+    }
+}
+
+impl Options {
+    /// The default options for the members with these client URLs.
+    pub fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { endpoints: endpoints.into_iter().map(Into::into).collect(), ..Self::default() }
+    }
+
+    /// Applies `change` and returns the result, to set fields within an expression.
+    #[must_use]
+    pub fn configure(mut self, change: impl FnOnce(&mut Self)) -> Self {
+        change(&mut self);
+        self
     }
 }
 

@@ -43,7 +43,7 @@ pub async fn start_with_tls(directory: &Path, tls: Tls) -> (Server, String) {
 
 async fn start_on(options: Options, (client, url): (TcpListener, String)) -> (Server, String) {
     let options = quick(options.configure(|it| it.client_urls = vec![url.clone()]));
-    let listeners = Listeners { peer: Vec::new(), client: vec![client] };
+    let listeners = Listeners::new(Vec::new(), vec![client]);
     let server = Server::start_on(options, listeners).await.unwrap();
     server.handle().raft().read_index().await.unwrap();
     (server, url)
@@ -61,7 +61,7 @@ pub async fn start_three(directory: &Path) -> (BTreeMap<&'static str, Server>, V
             it.listen_peer = vec![peer.local_addr().unwrap()];
             it.client_urls = vec![url.clone()];
         });
-        let listeners = Listeners { peer: vec![peer], client: vec![client] };
+        let listeners = Listeners::new(vec![peer], vec![client]);
         servers.insert(name, Server::start_on(quick(options), listeners).await.unwrap());
         urls.push(url);
     }

@@ -243,7 +243,7 @@ mod tests {
     fn read(engine: &MemoryEngine, revision: i64) -> Vec<(String, i64, i64, i64, i64, String)> {
         let reader = engine.reader();
         let mut write_txn = WriteTxn::new(reader.as_ref(), meta::read(reader.as_ref()).unwrap());
-        let range = Range { revision: Revision(revision), ..Range::new(KeyRange::From(Bytes::new())) };
+        let range = Range::new(KeyRange::From(Bytes::new())).configure(|it| it.revision = Revision(revision));
         let found = write_txn.range(&range).unwrap().kvs.into_iter().map(|kv| {
             let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
             let (created, written) = (kv.create_revision.0, kv.mod_revision.0);

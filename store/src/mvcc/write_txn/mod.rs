@@ -317,7 +317,7 @@ mod tests {
         }
         engine.write(&batch).unwrap();
         let reader = engine.reader();
-        let count = Op::Range(Range { count_only: true, ..Range::new(KeyRange::From(Bytes::new())) });
+        let count = Op::Range(Range::new(KeyRange::From(Bytes::new())).configure(|it| it.count_only = true));
         let fits = |compares, counts| {
             let mut write_txn = WriteTxn::new(reader.as_ref(), Revisions { current: 2, compacted: 0 });
             let compare = Compare {

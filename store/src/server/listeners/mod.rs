@@ -43,6 +43,7 @@ static FAILED_HANDSHAKES: LogThrottle = LogThrottle::new();
 
 /// Bound listening sockets.
 #[derive(Debug, Default)]
+#[non_exhaustive]
 pub struct Listeners {
     /// Sockets for peer connections.
     pub peer: Vec<StdListener>,
@@ -51,6 +52,11 @@ pub struct Listeners {
 }
 
 impl Listeners {
+    /// Uses sockets that are already bound. Either list may be empty.
+    pub fn new(peer: Vec<StdListener>, client: Vec<StdListener>) -> Self {
+        Self { peer, client }
+    }
+
     /// Binds the configured peer and client addresses.
     pub fn bind(options: &Options) -> Result<Self, Error> {
         Ok(Self { peer: bind(&options.listen_peer)?, client: bind(&options.listen_client)? })

@@ -85,7 +85,7 @@ impl RequestReader {
             _ => Refused::NotCreated(error::go_error(&status)),
         })?;
         let watch =
-            Watch { keys, start: Revision(create.start_revision), prev_kv: create.prev_kv, progress: false };
+            Watch::new(keys, Revision(create.start_revision)).configure(|it| it.prev_kv = create.prev_kv);
         let subscription = api.handle.subscribe(watch).await.map_err(|error| match error {
             Error::Denied(denial) => Refused::NotCreated(error::watch_reason(denial.into())),
             error => Refused::Cancelled(error),

@@ -32,7 +32,7 @@ impl Secure {
             it.client_tls = Some(files.tls());
             it.client_cert_names = names;
         });
-        let listeners = Listeners { peer: vec![], client: vec![client] };
+        let listeners = Listeners::new(vec![], vec![client]);
         Self { _server: Server::start_on(options, listeners).await.unwrap(), authority, url }
     }
 

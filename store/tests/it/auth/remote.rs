@@ -13,7 +13,7 @@ use super::{AuthChannel, BOTH, Store, change_password};
 
 fn client(store: &Store, name: &str, password: &str) -> RemoteKv {
     let login = Login { name: name.to_owned(), password: password.to_owned() };
-    let options = Options { endpoints: vec![store.url.clone()], login: Some(login), ..Options::default() };
+    let options = Options::new([&store.url]).configure(|it| it.login = Some(login));
     RemoteKv::new(options).unwrap()
 }
 
@@ -83,8 +83,7 @@ async fn authentication_failures_are_reported() {
         _ => None,
     };
     assert_eq!(refused(put(&client(&store, "ann", "wrong"), "a/1").await), Some(Denial::Failed));
-    let anonymous =
-        RemoteKv::new(Options { endpoints: vec![store.url.clone()], ..Options::default() }).unwrap();
+    let anonymous = RemoteKv::new(Options::new([&store.url])).unwrap();
     assert_eq!(refused(put(&anonymous, "a/1").await), Some(Denial::UserEmpty));
     let ends = [
         (client(&store, "ann", "wrong"), "a/", Denial::Failed),

@@ -57,7 +57,7 @@ impl TestServer {
             it.txn_ops_max = 128;
             it.bcrypt_cost = COST;
         });
-        let server = Server::start_on(options, Listeners { peer: Vec::new(), client: vec![socket] }).await?;
+        let server = Server::start_on(options, Listeners::new(Vec::new(), vec![socket])).await?;
         let running =
             Self { address, _guard: Guard::Ours { _server: Box::new(server), _directory: directory } };
         running.ready().await?;

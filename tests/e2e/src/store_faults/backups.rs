@@ -59,7 +59,7 @@ pub async fn read(backup: &Path, range: pb::RangeRequest) -> anyhow::Result<pb::
     let client = TcpListener::bind("127.0.0.1:0")?;
     let address = client.local_addr()?;
     let options = Options::single(&data_dir).configure(|it| it.free_bytes_min = 0);
-    let _server = Server::start_on(options, Listeners { peer: Vec::new(), client: vec![client] }).await?;
+    let _server = Server::start_on(options, Listeners::new(Vec::new(), vec![client])).await?;
     let mut kv = pb::kv_client::KvClient::new(calls::channel(address));
     Ok(kv.range(range).await?.into_inner())
 }

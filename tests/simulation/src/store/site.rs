@@ -278,12 +278,7 @@ impl Site {
 async fn report_changes(handle: Handle, ledger: Ledger, number: usize) {
     let mut start = handle.revision().0 + 1;
     while !handle.is_stopped() {
-        let watch = Watch {
-            keys: KeyRange::From(Vec::new().into()),
-            start: Revision(start),
-            prev_kv: false,
-            progress: false,
-        };
+        let watch = Watch::new(KeyRange::From(Vec::new().into()), Revision(start));
         let Ok(mut changes) = handle.watch(watch).await else {
             start = handle.revision().0 + 1;
             continue;

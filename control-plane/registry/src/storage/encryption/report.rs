@@ -152,7 +152,10 @@ impl Encrypted {
         let mut revision = store_client::Revision(0);
         loop {
             let keys = KeyRange::Interval { start: from, end: end.clone() };
-            let range = Range { revision, limit: limits::RANGE_CHUNK, ..Range::new(keys) };
+            let range = Range::new(keys).configure(|it| {
+                it.revision = revision;
+                it.limit = limits::RANGE_CHUNK;
+            });
             let found = self.inner.page(range).await?;
             revision = if revision.0 == 0 { found.revision } else { revision };
             let Some(last) = found.kvs.last() else { return Ok(()) };

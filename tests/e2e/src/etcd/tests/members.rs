@@ -40,7 +40,7 @@ impl Sockets {
             it.client_urls = vec![format!("http://{}", self.address())];
             it.free_bytes_min = 0;
         });
-        let listeners = Listeners { peer: vec![self.peer], client: vec![self.client] };
+        let listeners = Listeners::new(vec![self.peer], vec![self.client]);
         Server::start_on(options, listeners).await.expect("it starts")
     }
 }

@@ -12,12 +12,7 @@ pub fn history(cluster: &mut Cluster) {
     let stores = cluster.servers.iter().filter_map(|server| Some((server.host, server.store()?)));
     let Some((host, store)) = stores.max_by_key(|(_, store)| store.revision().0) else { return };
     let print = async move {
-        let all = Watch {
-            keys: KeyRange::From(Vec::new().into()),
-            start: Revision(1),
-            prev_kv: false,
-            progress: false,
-        };
+        let all = Watch::new(KeyRange::From(Vec::new().into()), Revision(1));
         let Ok(mut messages) = store.watch(all).await else { return };
         while let Some(Ok(message)) = messages.next().await {
             let WatchMessage::Changes { changes, .. } = message else { continue };
