@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
-/// Maximum operations per transaction, including nested ones. The API server's bulk deletes need more than
-/// etcd's default of 128, but one command must stay a small part of a Raft batch.
+/// Maximum length of each of a transaction's three lists. The API server's bulk deletes need more than etcd's
+/// default of 128, but one command must stay a small part of a Raft batch.
 pub const TXN_OPS_MAX: usize = 4096;
+
+/// Maximum comparisons and operations in a transaction and its nested transactions. It is what fits in etcd's
+/// default request size at 24 bytes each, and keeps their framing within the 2 MiB that a command has for it.
+pub const TXN_TOTAL_OPS_MAX: usize = 65_536;
 
 /// Maximum transaction nesting depth. Deep nesting is not useful, and recursion must be bounded.
 pub const TXN_DEPTH_MAX: usize = 16;

@@ -3,11 +3,13 @@
 //! These checks do not access stored data. The messages match etcd's, without the `etcdserver: ` prefix,
 //! because etcd clients compare them.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use bytes::Bytes;
 
-use crate::limits::{KEY_BYTES_MAX, LEASE_TTL_S_MAX, TXN_BYTES_MAX, TXN_DEPTH_MAX, TXN_OPS_MAX};
+use crate::limits::{
+    KEY_BYTES_MAX, LEASE_TTL_S_MAX, TXN_BYTES_MAX, TXN_DEPTH_MAX, TXN_OPS_MAX, TXN_TOTAL_OPS_MAX,
+};
 use crate::{Error, KeyRange, LeaseId, Op, Range, Txn};
 
 /// The error message for a request without a key.
@@ -101,7 +103,7 @@ impl Size {
     fn add(&mut self, bytes: usize) -> Result<(), Error> {
         self.ops += 1;
         self.bytes += bytes;
-        if self.ops > TXN_OPS_MAX {
+        if self.ops > TXN_TOTAL_OPS_MAX {
             return Err(invalid(TOO_MANY_OPS));
         }
         if self.bytes > TXN_BYTES_MAX {
@@ -112,7 +114,8 @@ impl Size {
 }
 
 fn shape(txn: &Txn, depth: usize, size: &mut Size) -> Result<(), Error> {
-    if depth >= TXN_DEPTH_MAX {
+    let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
+    if depth >= TXN_DEPTH_MAX || longest > TXN_OPS_MAX {
         return Err(invalid(TOO_MANY_OPS));
     }
     for compare in &txn.compare {
@@ -167,17 +170,56 @@ fn range_bytes(keys: &KeyRange) -> usize {
 }
 
 /// Keys written and ranges deleted by a list of operations.
+#[derive(Default)]
 struct WriteSet<'a> {
     puts: HashSet<&'a [u8]>,
-    deletes: Vec<&'a KeyRange>,
+    /// Deleted single keys.
+    deleted_keys: HashSet<&'a [u8]>,
+    /// Deleted ranges by their first key. They are disjoint, so that checking a put takes one lookup.
+    deleted_spans: BTreeMap<&'a [u8], End<'a>>,
+}
+
+/// The exclusive end of a range of keys.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum End<'a> {
+    Before(&'a [u8]),
+    Unbounded,
 }
 
 impl<'a> WriteSet<'a> {
     fn put(&mut self, key: &'a [u8]) -> Result<(), Error> {
-        if self.deletes.iter().any(|range| range.contains(key)) || !self.puts.insert(key) {
+        let is_deleted = self.deleted_keys.contains(key) || self.span_of(key).is_some();
+        if is_deleted || !self.puts.insert(key) {
             return Err(invalid(DUPLICATE_KEY));
         }
         Ok(())
+    }
+
+    fn delete(&mut self, keys: &'a KeyRange) {
+        match keys {
+            KeyRange::Key(key) => _ = self.deleted_keys.insert(key),
+            KeyRange::Interval { start, end } => self.delete_span(start, End::Before(end)),
+            KeyRange::From(start) => self.delete_span(start, End::Unbounded),
+        }
+    }
+
+    fn delete_span(&mut self, start: &'a [u8], mut end: End<'a>) {
+        let start = self.span_of(start).unwrap_or(start);
+        while let Some((&next, &next_end)) = self.deleted_spans.range::<&[u8], _>(start..).next()
+            && End::Before(next) <= end
+        {
+            end = end.max(next_end);
+            self.deleted_spans.remove(next);
+        }
+        if End::Before(start) < end {
+            self.deleted_spans.insert(start, end);
+        }
+    }
+
+    /// Returns the first key of the deleted range that contains `key`.
+    fn span_of(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+        let (start, end) = self.deleted_spans.range::<&[u8], _>(..=key).next_back()?;
+        (End::Before(key) < *end).then_some(*start)
     }
 }
 
@@ -185,11 +227,12 @@ impl<'a> WriteSet<'a> {
 /// share one revision. The branches of a nested transaction are mutually exclusive, so both may write the
 /// same key.
 fn changed_once(ops: &[Op]) -> Result<WriteSet<'_>, Error> {
-    let deletes = ops.iter().filter_map(|op| match op {
-        Op::Delete { keys, .. } => Some(keys),
-        Op::Range(_) | Op::Put { .. } | Op::Txn(_) => None,
-    });
-    let mut touched = WriteSet { puts: HashSet::new(), deletes: deletes.collect() };
+    let mut touched = WriteSet::default();
+    for op in ops {
+        if let Op::Delete { keys, .. } = op {
+            touched.delete(keys);
+        }
+    }
     for op in ops {
         let Op::Txn(nested) = op else { continue };
         let then = changed_once(&nested.success)?;
@@ -197,8 +240,10 @@ fn changed_once(ops: &[Op]) -> Result<WriteSet<'_>, Error> {
         for key in then.puts.union(&otherwise.puts) {
             touched.put(key)?;
         }
-        touched.deletes.extend(then.deletes);
-        touched.deletes.extend(otherwise.deletes);
+        for branch in [then, otherwise] {
+            touched.deleted_keys.extend(branch.deleted_keys);
+            branch.deleted_spans.into_iter().for_each(|(start, end)| touched.delete_span(start, end));
+        }
     }
     for op in ops {
         if let Op::Put { key, .. } = op {
@@ -255,6 +300,11 @@ mod tests {
     fn size_and_depth_are_bounded() {
         let many = (0..=TXN_OPS_MAX).map(|i| Op::put(format!("k{i}"), "")).collect();
         check(many, Some(TOO_MANY_OPS));
+        let reads = vec![Op::get("k"); TXN_OPS_MAX];
+        let full = Op::Txn(Txn { compare: Vec::new(), success: reads.clone(), failure: reads });
+        let fitting = TXN_TOTAL_OPS_MAX / (2 * TXN_OPS_MAX + 1);
+        check(vec![full.clone(); fitting], None);
+        check(vec![full; fitting + 1], Some(TOO_MANY_OPS));
         let mut deep = Txn::default();
         for _ in 0..TXN_DEPTH_MAX {
             deep = Txn { success: vec![Op::Txn(deep)], ..Txn::default() };
@@ -265,5 +315,25 @@ mod tests {
             txn(&Txn { success: vec![Op::put("a", big)], ..Txn::default() }),
             Err(Error::TooLarge(_))
         ));
+    }
+
+    #[test]
+    fn a_put_conflicts_with_exactly_the_deleted_ranges_that_contain_it() {
+        let keys = ["a", "b", "c", "d", "e"].map(Bytes::from);
+        let mut ranges: Vec<_> = keys.iter().cloned().map(KeyRange::From).collect();
+        for start in &keys {
+            ranges
+                .extend(keys.iter().map(|end| KeyRange::Interval { start: start.clone(), end: end.clone() }));
+        }
+        let delete = |keys: &KeyRange| Op::Delete { keys: keys.clone(), prev_kv: false };
+        for (first, second) in
+            ranges.iter().flat_map(|first| ranges.iter().map(move |second| (first, second)))
+        {
+            for key in &keys {
+                let nested = Op::Txn(Txn { failure: vec![delete(second)], ..Txn::default() });
+                let conflict = (first.contains(key) || second.contains(key)).then_some(DUPLICATE_KEY);
+                check(vec![delete(first), nested, Op::put(key.clone(), "")], conflict);
+            }
+        }
     }
 }
