@@ -22,6 +22,7 @@ pub mod limits;
 pub mod memory;
 pub mod past;
 pub mod remote;
+pub mod shaping;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod validate;
@@ -112,6 +113,10 @@ pub struct Range {
     pub count_only: bool,
     /// Read from the local member without quorum confirmation. The result may be stale.
     pub serializable: bool,
+    /// What the caller will apply to the result of a read without a limit. A store may omit the keys that this
+    /// would discard, or ignore it. It is neither replicated nor sent to a remote store.
+    #[doc(hidden)]
+    pub shaping: Option<Box<shaping::Shaping>>,
 }
 
 impl Range {
@@ -124,6 +129,7 @@ impl Range {
             keys_only: false,
             count_only: false,
             serializable: false,
+            shaping: None,
         }
     }
 

@@ -4,6 +4,7 @@
 //! one, and moves on to the next key. To skip versions, it advances the cursor a few times and then falls
 //! back to a seek.
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use store_client::{KeyRange, Range, RangeResult, Revision};
@@ -144,6 +145,8 @@ pub fn range(
 ) -> Result<Result<RangeResult, Exceeded>, Error> {
     let mut result = RangeResult { revision: Revision(at), ..RangeResult::default() };
     let (mut bytes, mut fits) = (0, true);
+    // The first keys in the order of a shaped read. The position in the scan breaks ties.
+    let mut best = BTreeMap::new();
     visit(reader, overlay, &range.keys, at, &mut |written| {
         result.count += 1;
         if result.count > keys_max {
@@ -157,11 +160,27 @@ pub fn range(
             return Ok(ControlFlow::Continue(()));
         }
         let kv = written.key_value(written.key(), !range.keys_only)?;
-        bytes += kv.key.len() + kv.value.len();
-        result.kvs.push(kv);
+        match &range.shaping {
+            Some(shaping) if !shaping.matches(&kv) => return Ok(ControlFlow::Continue(())),
+            Some(shaping) if shaping.limit > 0 => {
+                bytes += kv.key.len() + kv.value.len();
+                best.insert((shaping.rank(&kv), result.count), kv);
+                if best.len() > shaping.limit
+                    && let Some((_, last)) = best.pop_last()
+                {
+                    bytes -= last.key.len() + last.value.len();
+                    result.more = true;
+                }
+            }
+            Some(_) | None => {
+                bytes += kv.key.len() + kv.value.len();
+                result.kvs.push(kv);
+            }
+        }
         fits = reservation.grow_to(before + bytes);
         Ok(if bytes > bytes_max || !fits { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
+    result.kvs.extend(best.into_values());
     Ok(match () {
         () if bytes > bytes_max => Err(Exceeded::Bytes),
         () if !fits => Err(Exceeded::Memory),
@@ -191,4 +210,47 @@ pub fn page(reader: &dyn Reader, range: &Range, at: i64, bytes_max: usize) -> Re
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(result)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use proto::etcd::etcdserverpb::range_request::SortTarget;
+    use store_client::shaping::Shaping;
+
+    use super::*;
+    use crate::engine::memory::MemoryEngine;
+    use crate::engine::{Batch, Engine as _};
+    use crate::mvcc::layout::Version;
+
+    /// Reads ten keys of ten bytes each. Key `n` was written at revision `n + 2`.
+    fn read(shaping: Shaping, bytes_max: usize, memory: &Reservation) -> Result<RangeResult, Exceeded> {
+        let engine = MemoryEngine::new();
+        let mut batch = Batch::default();
+        for number in 0..10 {
+            let version = Version::Written { age: 0, version: 1, lease: 0, value: &[number % 3; 9] }.encode();
+            batch.put(layout::version_key(&[number], i64::from(number) + 2).freeze(), version);
+        }
+        engine.write(&batch).unwrap();
+        let all = Range::new(KeyRange::From(Bytes::new())).configure(|it| it.shaping = Some(shaping.into()));
+        let limits = Limits { bytes_max, memory: (memory, 0), keys_max: i64::MAX };
+        range(engine.reader().as_ref(), &Overlay::default(), &all, 11, limits).unwrap()
+    }
+
+    #[test]
+    fn only_the_keys_that_shaping_keeps_count_as_the_response() {
+        for (sort, mod_revisions, limit, keys, more) in [
+            (Some((SortTarget::Key, true)), [0, 0], 2, [9, 8], true),
+            (Some((SortTarget::Create, true)), [0, 7], 2, [5, 4], true),
+            (Some((SortTarget::Value, true)), [0, 0], 2, [2, 5], true),
+            (None, [10, 0], 2, [8, 9], false),
+            (None, [4, 5], 0, [2, 3], false),
+        ] {
+            let shaping = Shaping { sort, mod_revisions, limit, ..Shaping::default() };
+            let result = shaping.apply(read(shaping.clone(), 20, &Reservation::unlimited()).unwrap());
+            let found: Vec<_> = result.kvs.iter().map(|kv| kv.key[0]).collect();
+            assert_eq!((&found[..], result.more, result.count), (&keys[..], more, 10), "{shaping:?}");
+            assert_eq!(read(shaping, 19, &Reservation::unlimited()).unwrap_err(), Exceeded::Bytes);
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use proto::etcd::etcdserverpb as pb;
+use store_client::shaping::Shaping;
 use store_client::{
     Compare, KeyRange, LeaseId, Op, OpResult, Order, Range, RangeResult, Revision, Target, Txn, TxnResult,
     validate,
@@ -29,18 +30,6 @@ fn non_empty_keys(key: Bytes, range_end: Bytes) -> Result<KeyRange, Status> {
     Ok(keys(key, range_end))
 }
 
-/// The sorting and filtering of a range request, applied to the store's result afterward.
-#[derive(Clone, Debug, Default)]
-pub struct Shaping {
-    sort: Option<(pb::range_request::SortTarget, bool)>,
-    min_mod: i64,
-    max_mod: i64,
-    min_create: i64,
-    max_create: i64,
-    limit: usize,
-    keys_only: bool,
-}
-
 /// Converts a range request. The second value says how to sort and filter the result, if that is needed.
 pub fn range(request: pb::RangeRequest) -> Result<(Range, Option<Shaping>), Status> {
     use pb::range_request::{SortOrder, SortTarget};
@@ -64,57 +53,25 @@ pub fn range(request: pb::RangeRequest) -> Result<(Range, Option<Shaping>), Stat
     });
     let shaping = Shaping {
         sort,
-        min_mod: request.min_mod_revision,
-        max_mod: request.max_mod_revision,
-        min_create: request.min_create_revision,
-        max_create: request.max_create_revision,
+        mod_revisions: [request.min_mod_revision, request.max_mod_revision],
+        create_revisions: [request.min_create_revision, request.max_create_revision],
         limit,
         keys_only: request.keys_only,
     };
-    let filters = [shaping.min_mod, shaping.max_mod, shaping.min_create, shaping.max_create];
-    if range.count_only || (shaping.sort.is_none() && filters == [0; 4]) {
+    let is_filtered = [shaping.mod_revisions, shaping.create_revisions] != [[0; 2]; 2];
+    if range.count_only || (shaping.sort.is_none() && !is_filtered) {
         return Ok((range, None));
     }
-    // The limit applies after filtering and sorting, which may need the values. With no sort order or filter,
-    // however, etcd sorts only the first `limit + 1` keys.
-    let unordered = order == SortOrder::None && filters == [0; 4];
-    range.limit = if unordered && limit > 0 { limit.saturating_add(1) } else { 0 };
-    range.keys_only = false;
-    Ok((range, Some(shaping)))
-}
-
-impl Shaping {
-    /// Filters, sorts and truncates the result, in that order.
-    pub fn apply(&self, mut result: RangeResult) -> RangeResult {
-        use pb::range_request::SortTarget;
-        let within =
-            |revision: Revision, min, max| (min == 0 || revision.0 >= min) && (max == 0 || revision.0 <= max);
-        result.kvs.retain(|kv| {
-            within(kv.mod_revision, self.min_mod, self.max_mod)
-                && within(kv.create_revision, self.min_create, self.max_create)
-        });
-        if let Some((target, descending)) = self.sort {
-            // The sort is stable in both ascending and descending order: ties stay in key order, as in etcd.
-            result.kvs.sort_by(|a, b| {
-                let (a, b) = if descending { (b, a) } else { (a, b) };
-                match target {
-                    SortTarget::Key => a.key.cmp(&b.key),
-                    SortTarget::Version => a.version.cmp(&b.version),
-                    SortTarget::Create => a.create_revision.cmp(&b.create_revision),
-                    SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
-                    SortTarget::Value => a.value.cmp(&b.value),
-                }
-            });
-        }
-        if self.limit > 0 && result.kvs.len() > self.limit {
-            result.kvs.truncate(self.limit);
-            result.more = true;
-        }
-        if self.keys_only {
-            result.kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
-        }
-        result
+    range.keys_only &= target != SortTarget::Value;
+    // The limit applies after filtering and sorting. With no sort order or filter, however, etcd sorts only the
+    // first `limit + 1` keys.
+    if order == SortOrder::None && !is_filtered && limit > 0 {
+        range.limit = limit.saturating_add(1);
+    } else {
+        range.limit = 0;
+        range.shaping = Some(Box::new(shaping.clone()));
     }
+    Ok((range, Some(shaping)))
 }
 
 /// Converts and validates a put request. Validating during conversion ensures that a transaction with several

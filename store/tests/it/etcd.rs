@@ -70,6 +70,26 @@ fn all() -> pb::RangeRequest {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_that_writes_sorts_keys_without_their_values() {
+    use pb::request_op::Request;
+    let mut client = client().await;
+    for number in 0..9 {
+        client.put(&number.to_string(), &"v".repeat(1 << 20)).await;
+    }
+    let sort_order = pb::range_request::SortOrder::Descend.into();
+    let ops = [
+        Request::RequestRange(pb::RangeRequest { sort_order, limit: 1, keys_only: true, ..all() }),
+        Request::RequestPut(pb::PutRequest { key: "k".into(), ..Default::default() }),
+    ];
+    let success = ops.map(|request| pb::RequestOp { request: Some(request) }).into();
+    let done = client.kv.txn(pb::TxnRequest { success, ..Default::default() }).await.unwrap().into_inner();
+    let Some(pb::response_op::Response::ResponseRange(last)) = &done.responses[0].response else {
+        panic!("{done:?}")
+    };
+    assert_eq!((&last.kvs[0].key[..], last.kvs.len(), last.more), (&b"8"[..], 1, true));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ranges_sort_filter_and_cut_as_etcd_does() {
     use pb::range_request::{SortOrder, SortTarget};
     let mut client = client().await;
