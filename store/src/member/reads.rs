@@ -46,12 +46,14 @@ impl Handle {
         }
     }
 
-    /// Like `run_read`, but reserves memory for a large response until it has been sent.
+    /// Like `run_read`, but reserves memory for a large response until it has been sent. Dropping the future
+    /// stops the scan.
     pub(crate) async fn run_large_read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Reservation) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Error> {
-        let taken = self.machine().response_memory().reserve();
+        let mut taken = self.machine().response_memory().reserve();
+        let _waiting = taken.abandon_on_drop();
         let (response, permit) = self.run_read(move || Ok((read(&taken)?, taken.into_permit()))).await?;
         hold(permit);
         Ok(response)

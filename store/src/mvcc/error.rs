@@ -100,6 +100,7 @@ pub fn limit_exceeded(exceeded: scan::Exceeded, bytes_max: usize) -> Refusal {
     match exceeded {
         scan::Exceeded::Bytes => response_too_large(bytes_max),
         scan::Exceeded::Keys => too_many_keys_examined(),
+        scan::Exceeded::Deadline => Refusal::Timeout("the read was canceled".to_owned()),
         scan::Exceeded::Memory => {
             let text = "response memory is exhausted; try again, or paginate with a limit";
             Refusal::Unavailable(text.to_owned())

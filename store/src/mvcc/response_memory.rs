@@ -5,7 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -42,6 +42,7 @@ impl ResponseMemory {
             bytes_max: self.bytes.min(RANGE_BYTES_MAX),
             bytes: Cell::new(RESPONSE_STEP_BYTES),
             permit: RefCell::default(),
+            requester: None,
         }
     }
 }
@@ -55,13 +56,27 @@ pub struct Reservation {
     /// against the budget.
     bytes: Cell<usize>,
     permit: RefCell<Option<OwnedSemaphorePermit>>,
+    /// Alive while the request waits for the response, if it is built on another thread.
+    requester: Option<Weak<()>>,
 }
 
 impl Reservation {
     /// Creates a reservation that does not count against any budget.
     pub fn unlimited() -> Self {
         let bytes = Cell::new(usize::MAX);
-        Self { free: None, bytes_max: RANGE_BYTES_MAX, bytes, permit: RefCell::default() }
+        Self { free: None, bytes_max: RANGE_BYTES_MAX, bytes, permit: RefCell::default(), requester: None }
+    }
+
+    /// Returns a guard that marks the response as [abandoned](Self::is_abandoned) when it is dropped.
+    pub fn abandon_on_drop(&mut self) -> Arc<()> {
+        let guard = Arc::new(());
+        self.requester = Some(Arc::downgrade(&guard));
+        guard
+    }
+
+    /// Whether the request was canceled, so that building its response should stop.
+    pub fn is_abandoned(&self) -> bool {
+        self.requester.as_ref().is_some_and(|requester| requester.strong_count() == 0)
     }
 
     /// Returns the maximum response size, assuming no concurrent responses.

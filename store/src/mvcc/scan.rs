@@ -133,6 +133,8 @@ pub enum Exceeded {
     Memory,
     /// [`Limits::keys_max`].
     Keys,
+    /// The request was canceled or timed out. See [`Reservation::is_abandoned`].
+    Deadline,
 }
 
 /// Reads a range at a revision that is known to be readable.
@@ -149,7 +151,7 @@ pub fn range(
     let mut best = BTreeMap::new();
     visit(reader, overlay, &range.keys, at, &mut |written| {
         result.count += 1;
-        if result.count > keys_max {
+        if result.count > keys_max || reservation.is_abandoned() {
             return Ok(ControlFlow::Break(()));
         }
         if range.count_only {
@@ -182,6 +184,7 @@ pub fn range(
     })?;
     result.kvs.extend(best.into_values());
     Ok(match () {
+        () if reservation.is_abandoned() => Err(Exceeded::Deadline),
         () if bytes > bytes_max => Err(Exceeded::Bytes),
         () if !fits => Err(Exceeded::Memory),
         () if result.count > keys_max => Err(Exceeded::Keys),
@@ -252,5 +255,14 @@ mod tests {
             assert_eq!((&found[..], result.more, result.count), (&keys[..], more, 10), "{shaping:?}");
             assert_eq!(read(shaping, 19, &Reservation::unlimited()).unwrap_err(), Exceeded::Bytes);
         }
+    }
+
+    #[test]
+    fn an_abandoned_read_stops() {
+        let mut memory = Reservation::unlimited();
+        let waiting = memory.abandon_on_drop();
+        assert_eq!(read(Shaping::default(), 100, &memory).unwrap().count, 10);
+        drop(waiting);
+        assert_eq!(read(Shaping::default(), 100, &memory).unwrap_err(), Exceeded::Deadline);
     }
 }
