@@ -11,3 +11,7 @@ pub const START_BYTES_MIN: u64 = 16 << 20;
 
 /// A disk with fewer free inodes counts as full at startup.
 pub const START_INODES_MIN: u64 = 64;
+
+/// Seconds between compactions with `--auto-compaction-mode=revision`, as in etcd. Paginated lists and resumed
+/// watches on a busy store depend on this pause.
+pub const REVISION_COMPACTION_INTERVAL_S: u64 = 300;

@@ -128,6 +128,9 @@ pub struct Options {
     /// The number of past revisions to keep when compacting by count, regardless of age. 0 disables this
     /// limit.
     pub history_revisions: i64,
+    /// How often to compact to `history_revisions`, in seconds. History is unbounded in between. Default: 0,
+    /// which compacts within a second once the number is exceeded by 10%.
+    pub history_revisions_interval_s: u64,
     /// Rules that retain the history of some keys for longer than `history_window_s`. Each member applies its
     /// own rules, so configure all members alike. Default: none.
     pub history_retention: store_client::past::Retention,
@@ -216,6 +219,7 @@ impl Default for Options {
             replace_damaged: true,
             history_window_s: 14_400,
             history_revisions: 0,
+            history_revisions_interval_s: 0,
             history_retention: store_client::past::Retention::default(),
             txn_ops_max: 128,
             auth_token: TokenKind::Simple,

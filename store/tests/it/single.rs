@@ -115,6 +115,23 @@ async fn a_restart_preserves_unflushed_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compaction_by_count_waits_for_its_interval_and_is_exact() {
+    let options = Options::in_memory().configure(|it| {
+        (it.history_revisions, it.history_revisions_interval_s, it.history_window_s) = (50, 2, 0);
+    });
+    let started = tokio::time::Instant::now();
+    let server = Server::start(quick(options)).await.unwrap();
+    let kv = server.handle();
+    for _ in 0..52 {
+        put(&kv, "k", "v").await;
+    }
+    let compacted = async || kv.maintenance().hash(Revision(0)).await.unwrap().1;
+    wait_until("the compaction", async || compacted().await == Revision(3)).await;
+    assert!(started.elapsed().as_secs() >= 2);
+    server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_configured_number_of_revisions_is_retained() {
     let scratch = tempfile::tempdir().unwrap();
     let options = Options::single(scratch.path()).configure(|it| {

@@ -331,6 +331,7 @@ impl Flags {
         options.backup_retention = self.backup_retention;
         options.history_window_s = history_window_s;
         options.history_revisions = history_revisions;
+        options.history_revisions_interval_s = crate::limits::REVISION_COMPACTION_INTERVAL_S;
         options.auth_token = auth_token::parse(&self.auth_token)?;
         if self.auth_token_ttl > 0 {
             options.auth_token_ttl_s = self.auth_token_ttl;
@@ -643,6 +644,7 @@ mod tests {
         let by_number =
             options(&["--auto-compaction-mode=revision", "--auto-compaction-retention=1000"]).unwrap();
         assert_eq!((by_number.history_window_s, by_number.history_revisions), (0, 1000));
+        assert_eq!(by_number.history_revisions_interval_s, 300);
         let unclear = options(&["--auto-compaction-mode=revision"]).unwrap_err();
         assert!(unclear.to_string().contains("4h is not a number"), "{unclear}");
     }

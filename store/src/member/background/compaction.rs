@@ -90,13 +90,16 @@ async fn record_time(member: &Handle, unix_ms: u64) -> Result<(), Error> {
 /// On the leader, compacts all but the configured number of newest revisions.
 pub async fn compact_by_count(member: Handle) -> Result<(), Error> {
     let count = member.options().history_revisions;
-    let mut ticks = ticks(TIME_RECORD_INTERVAL_MIN);
+    let (interval, slack) = match member.options().history_revisions_interval_s {
+        // The slack avoids compacting after every write.
+        0 => (TIME_RECORD_INTERVAL_MIN, count / 10),
+        seconds => (Duration::from_secs(seconds), 0),
+    };
     loop {
-        ticks.tick().await;
+        tokio::time::sleep(interval).await;
         let revisions = member.machine().revisions();
         let old = revisions.current - count;
-        // Allow 10% slack to avoid compacting after every write.
-        if member.leadership_now().is_self && old > revisions.compacted + count / 10 {
+        if member.leadership_now().is_self && old > revisions.compacted + slack {
             compact(&member, old).await;
         }
     }
