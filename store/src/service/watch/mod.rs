@@ -40,7 +40,7 @@ use crate::limits::{EVENTS_IN_A_ROW_MAX, WATCH_PROGRESS_INTERVAL_MIN};
 use crate::member::Handle;
 use crate::mvcc::ChangeSet;
 use crate::watch::{Delivery, History as _, Step, Subscription, SubscriptionHandle, Wakeups};
-use requests::{Admitted, Received, Refused, RequestReader, StreamRequest};
+use requests::{Admitted, Received, Refused, RequestReader, StreamRequest, stream_failure};
 use responses::{EncodedResponse, event, fragments, single_event};
 pub use server::Watches;
 
@@ -410,10 +410,8 @@ impl Session {
 
     /// Cancels a watch and sends the reason to the client.
     fn cancel_because(&mut self, id: i64, reason: Error) {
-        if let Error::Internal(detail) = &reason {
-            // An internal error means that this member is stopping. Fail the whole stream, because clients
-            // abandon a canceled watch but resume a failed stream on another member.
-            return self.fail(Status::unavailable(format!("etcdserver: {detail}")));
+        if let Some(status) = stream_failure(&reason) {
+            return self.fail(status);
         }
         self.watches.remove(&id);
         let compact_revision = match reason {

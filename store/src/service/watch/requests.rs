@@ -45,11 +45,28 @@ pub struct Admitted {
 pub enum Refused {
     /// The watch was rejected for the given reason.
     NotCreated(String),
-    /// The watch is created and immediately canceled, for example because its revision is compacted.
+    /// The watch is created and immediately canceled, because its revision is compacted.
     Cancelled(Error),
-    /// This member cannot authenticate the client right now. The stream fails so that the client tries
-    /// another member.
+    /// This member cannot serve the watch right now. The stream fails so that the client tries another member.
     Unavailable(Status),
+}
+
+impl From<Error> for Refused {
+    fn from(error: Error) -> Self {
+        match (stream_failure(&error), error) {
+            (Some(status), _) => Self::Unavailable(status),
+            (None, error @ Error::Compacted { .. }) => Self::Cancelled(error),
+            (None, error) => Self::NotCreated(error::watch_reason(error)),
+        }
+    }
+}
+
+/// Returns the status that fails the whole stream, if another member could serve the watch. Clients abandon a
+/// canceled watch, but resume a stream that failed as unavailable.
+pub fn stream_failure(error: &Error) -> Option<Status> {
+    // An internal error means that this member is stopping.
+    let is_local = error.is_retryable() || matches!(error, Error::Internal(_));
+    is_local.then(|| Status::unavailable(error::status(error.clone()).message()))
 }
 
 impl RequestReader {
@@ -86,10 +103,7 @@ impl RequestReader {
         })?;
         let watch =
             Watch::new(keys, Revision(create.start_revision)).configure(|it| it.prev_kv = create.prev_kv);
-        let subscription = api.handle.subscribe(watch).await.map_err(|error| match error {
-            Error::Denied(denial) => Refused::NotCreated(error::watch_reason(denial.into())),
-            error => Refused::Cancelled(error),
-        })?;
+        let subscription = api.handle.subscribe(watch).await?;
         Ok(Admitted { caller: api.handle.caller().clone(), subscription })
     }
 }
@@ -100,5 +114,31 @@ fn watched_keys(key: Bytes, range_end: Bytes) -> Result<KeyRange, &'static str> 
     match convert::keys(key, range_end) {
         KeyRange::Interval { start, end } if start >= end => Err("mvcc: watcher range is empty"),
         keys => Ok(keys),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use store_client::Outage;
+
+    use super::*;
+
+    #[test]
+    fn only_compaction_cancels_a_new_watch() {
+        for (error, expected) in [
+            (Error::Outage(Outage::Stopped), "Unavailable"),
+            (Error::Outage(Outage::Busy), "Unavailable"),
+            (Error::Unavailable("too many watches".to_owned()), "Unavailable"),
+            (Error::Internal("unreadable".to_owned()), "Unavailable"),
+            (Error::TooLarge("key".to_owned()), "not created"),
+            (Error::Compacted { oldest: Revision(3) }, "canceled"),
+        ] {
+            let outcome = match Refused::from(error.clone()) {
+                Refused::Unavailable(status) => format!("{:?}", status.code()),
+                Refused::NotCreated(_) => "not created".to_owned(),
+                Refused::Cancelled(_) => "canceled".to_owned(),
+            };
+            assert_eq!(outcome, expected, "{error}");
+        }
     }
 }
