@@ -285,6 +285,9 @@ pub const WATCH_RESPONSE_BYTES: usize = 2 << 20;
 /// Maximum consecutive events that a watch stream sends before it polls client requests and history reads.
 pub const EVENTS_IN_A_ROW_MAX: u32 = 32;
 
+/// The interval between progress notifications to an idle watch if 0 is configured, as in etcd.
+pub const WATCH_PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
+
 /// Minimum interval between progress notifications to an idle watch. Each round costs one message per watch.
 pub const WATCH_PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 

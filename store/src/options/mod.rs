@@ -154,7 +154,7 @@ pub struct Options {
     /// Like `listen_metrics`, but with TLS using `client_tls`.
     pub listen_metrics_tls: Vec<SocketAddr>,
     /// The interval in milliseconds between progress notifications to idle watches that request them.
-    /// Default: 600,000, as in etcd.
+    /// Each stream adds up to 10%. Default, and the meaning of 0: 600,000, as in etcd.
     pub progress_notify_interval_ms: u64,
     /// Log a warning if applying a batch of commands takes longer than this many milliseconds. Default: 100,
     /// as in etcd.

@@ -36,7 +36,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::authentication::{Needs, leader_lost, needs_leader};
 use super::{Api, error};
 use crate::auth::Caller;
-use crate::limits::{EVENTS_IN_A_ROW_MAX, WATCH_PROGRESS_INTERVAL_MIN};
+use crate::limits::{EVENTS_IN_A_ROW_MAX, WATCH_PROGRESS_INTERVAL_DEFAULT, WATCH_PROGRESS_INTERVAL_MIN};
 use crate::member::Handle;
 use crate::mvcc::ChangeSet;
 use crate::watch::{Delivery, History as _, Step, Subscription, SubscriptionHandle, Wakeups};
@@ -625,11 +625,20 @@ async fn next_request(requests: Box<RequestReader>) -> Signal {
 }
 
 fn progress_ticks(handle: &Handle) -> Interval {
-    let period = Duration::from_millis(handle.options().progress_notify_interval_ms);
-    let period = period.max(WATCH_PROGRESS_INTERVAL_MIN);
+    let period = progress_period(handle.options().progress_notify_interval_ms, rand::random());
     let mut ticks = interval_at(tokio::time::Instant::now() + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
+}
+
+/// Adds up to 10%, as etcd does, so that streams that were opened together are not notified together. `jitter`
+/// is between 0 and 1.
+fn progress_period(interval_ms: u64, jitter: f64) -> Duration {
+    let period = match interval_ms {
+        0 => WATCH_PROGRESS_INTERVAL_DEFAULT,
+        _ => Duration::from_millis(interval_ms).max(WATCH_PROGRESS_INTERVAL_MIN),
+    };
+    period + (period / 10).mul_f64(jitter)
 }
 
 async fn tick(mut ticks: Interval) -> Signal {
@@ -654,4 +663,16 @@ async fn no_leader(handle: Handle) -> Signal {
 async fn stopped(handle: Handle) -> Signal {
     handle.stopped().await;
     Signal::Stopped
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_progress_period_has_a_default_a_minimum_and_jitter() {
+        for (interval_ms, jitter, expected_ms) in [(0, 0.0, 600_000), (1, 0.0, 100), (10_000, 0.5, 10_500)] {
+            assert_eq!(progress_period(interval_ms, jitter), Duration::from_millis(expected_ms));
+        }
+    }
 }
