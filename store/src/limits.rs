@@ -279,9 +279,6 @@ pub const WRITE_BUFFER_BYTES_MORE: usize = 1 << 10;
 /// Initial capacity of a write buffer.
 pub const WRITE_BUFFER_BYTES_FIRST: usize = 4 << 10;
 
-/// Maximum size of a watch response when the client requested fragments, as in etcd (1.5 MiB plus framing).
-pub const WATCH_RESPONSE_BYTES: usize = 2 << 20;
-
 /// Maximum consecutive events that a watch stream sends before it polls client requests and history reads.
 pub const EVENTS_IN_A_ROW_MAX: u32 = 32;
 

@@ -154,7 +154,7 @@ fn lease_server(api: &Api) -> pb::lease_server::LeaseServer<Api> {
     pb::lease_server::LeaseServer::new(api.clone()).max_decoding_message_size(LEASE_REQUEST_BYTES_MAX)
 }
 
-/// Returns the maximum size of a KV or Watch request message.
+/// Returns the maximum size of a KV or Watch request message, and of a fragment of a watch response.
 fn message_bytes_max(handle: &Handle) -> usize {
     handle.options().request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES)
 }

@@ -534,7 +534,7 @@ impl Session {
         if !fragment {
             return self.send(EncodedResponse::with(whole, events));
         }
-        let parts = fragments(events);
+        let parts = fragments(&whole, events, super::message_bytes_max(&self.api.handle));
         let last = parts.len() - 1;
         for (number, events) in parts.into_iter().enumerate() {
             self.send(EncodedResponse::with(

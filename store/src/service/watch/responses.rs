@@ -6,8 +6,6 @@ use prost::{DecodeError, Message};
 use proto::etcd::{etcdserverpb as pb, mvccpb};
 use store_client::{Change, ChangeKind};
 
-use crate::limits::WATCH_RESPONSE_BYTES;
-
 /// Protobuf field numbers of `WatchResponse`.
 const HEADER: u32 = 1;
 const WATCH_ID: u32 = 2;
@@ -119,12 +117,14 @@ pub fn event(change: &Change) -> Bytes {
     field.freeze()
 }
 
-/// Splits events into fragments of bounded size. A single event may exceed the bound.
-pub fn fragments(events: Vec<Bytes>) -> Vec<Vec<Bytes>> {
+/// Splits events into fragments that are smaller than `bytes_max` together with `head`. A single event may
+/// exceed the bound.
+pub fn fragments(head: &pb::WatchResponse, events: Vec<Bytes>, bytes_max: usize) -> Vec<Vec<Bytes>> {
+    let head_bytes = pb::WatchResponse { fragment: true, ..head.clone() }.encoded_len();
     let mut parts = vec![Vec::new()];
     let mut bytes = 0;
     for event in events {
-        if bytes > 0 && bytes + event.len() > WATCH_RESPONSE_BYTES {
+        if bytes > 0 && head_bytes + bytes + event.len() >= bytes_max {
             parts.push(Vec::new());
             bytes = 0;
         }
@@ -183,6 +183,16 @@ mod tests {
                 (Some(&header), watch_id, 1)
             );
             assert_eq!(encoded.encode_to_vec(), bytes);
+        }
+    }
+
+    #[test]
+    fn a_fragment_is_smaller_than_the_limit_with_its_head() {
+        // The ID and the fragment flag take two bytes each.
+        let head = pb::WatchResponse { watch_id: 4, ..Default::default() };
+        for (bytes_max, expected) in [(35, &[3][..]), (34, &[2, 1]), (24, &[1, 1, 1]), (1, &[1, 1, 1])] {
+            let parts = fragments(&head, vec![Bytes::from_static(&[0; 10]); 3], bytes_max);
+            assert_eq!(parts.iter().map(Vec::len).collect::<Vec<_>>(), expected, "{bytes_max}");
         }
     }
 }
