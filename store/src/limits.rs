@@ -184,6 +184,10 @@ pub const WATCH_HISTORY_BYTES: usize = 1 << 20;
 /// Maximum number of watches per member.
 pub const WATCHES_MAX: usize = 1_000_000;
 
+/// Maximum IDs of compacted watches that a stream remembers, at about 16 bytes each. Beyond it, the lowest ID is
+/// forgotten, and its cancellation is not confirmed.
+pub const COMPACTED_WATCH_IDS_MAX: usize = 10_000;
+
 /// Minimum lease TTL in election timeouts, as in etcd. A new leader needs time to receive a renewal.
 pub const LEASE_TTL_ELECTIONS_MIN: f64 = 1.5;
 

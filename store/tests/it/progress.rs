@@ -64,6 +64,26 @@ async fn an_early_progress_request_succeeds_when_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn canceling_a_compacted_watch_is_confirmed_once() {
+    let mut client = client().await;
+    client.put("k", "1").await;
+    let revision = client.put("k", "2").await;
+    client.kv.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
+    let mut stream = Stream::open(&mut client).await;
+    stream.create("k", 1, false).await;
+    let watch_id = stream.next().await.watch_id;
+    assert_eq!(stream.next().await.compact_revision, revision);
+    for _ in 0..2 {
+        let cancel = pb::WatchCancelRequest { watch_id };
+        stream.send_request(pb::watch_request::RequestUnion::CancelRequest(cancel)).await;
+    }
+    stream.create("k", 0, false).await;
+    let confirmed = stream.next().await;
+    assert_eq!((confirmed.watch_id, confirmed.canceled, confirmed.compact_revision), (watch_id, true, 0));
+    assert!(stream.next().await.created);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_responses_are_fragmented() {
     let mut client = client().await;
     let mut stream = Stream::open(&mut client).await;

@@ -18,7 +18,7 @@ mod requests;
 mod responses;
 mod server;
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -36,7 +36,10 @@ use tonic::{Request, Response, Status, Streaming};
 use super::authentication::{Needs, leader_lost, needs_leader};
 use super::{Api, error};
 use crate::auth::Caller;
-use crate::limits::{EVENTS_IN_A_ROW_MAX, WATCH_PROGRESS_INTERVAL_DEFAULT, WATCH_PROGRESS_INTERVAL_MIN};
+use crate::limits::{
+    COMPACTED_WATCH_IDS_MAX, EVENTS_IN_A_ROW_MAX, WATCH_PROGRESS_INTERVAL_DEFAULT,
+    WATCH_PROGRESS_INTERVAL_MIN,
+};
 use crate::member::Handle;
 use crate::mvcc::ChangeSet;
 use crate::watch::{Delivery, History as _, Step, Subscription, SubscriptionHandle, Wakeups};
@@ -86,6 +89,8 @@ struct Session {
     /// The watches by ID. Clients choose the IDs, and most streams have one watch. Boxing keeps the map's
     /// unused slots small.
     watches: BTreeMap<i64, Box<Entry>>,
+    /// Watches that compaction has ended. As in etcd, the client can still cancel them and gets a confirmation.
+    compacted: BTreeSet<i64>,
     wakeups: Arc<Wakeups>,
     /// Watches that may have events, in polling order.
     ready: VecDeque<i64>,
@@ -265,6 +270,7 @@ impl Session {
         Self {
             api,
             watches: BTreeMap::new(),
+            compacted: BTreeSet::new(),
             wakeups: Arc::default(),
             ready: VecDeque::new(),
             events_in_a_row: 0,
@@ -343,6 +349,7 @@ impl Session {
             Ok(id) => id,
             Err(reason) => return self.refuse(reason),
         };
+        self.compacted.remove(&id);
         let Admitted { caller, subscription } = match admitted {
             Ok(admitted) => admitted,
             Err(error) => {
@@ -399,8 +406,11 @@ impl Session {
     }
 
     fn cancel(&mut self, id: i64) {
-        let Some(entry) = self.watches.remove(&id) else { return };
-        if !entry.is_announced {
+        let entry = self.watches.remove(&id);
+        if entry.is_none() && !self.compacted.remove(&id) {
+            return;
+        }
+        if entry.is_some_and(|entry| !entry.is_announced) {
             // The client expects a `created` response before the `canceled` one.
             self.send(pb::WatchResponse { watch_id: id, created: true, ..self.response(None) });
         }
@@ -415,7 +425,13 @@ impl Session {
         }
         self.watches.remove(&id);
         let compact_revision = match reason {
-            Error::Compacted { oldest } => oldest.0,
+            Error::Compacted { oldest } => {
+                if self.compacted.len() == COMPACTED_WATCH_IDS_MAX {
+                    self.compacted.pop_first();
+                }
+                self.compacted.insert(id);
+                oldest.0
+            }
             _ => 0,
         };
         let cancel_reason = error::watch_reason(reason);
