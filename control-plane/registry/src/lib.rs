@@ -99,6 +99,9 @@ pub use registry::{Registry, WeakRegistry};
 pub use storage::{Readiness, Snapshot, encryption};
 
 #[doc(hidden)]
-pub use {catalog::ServedBy, storage::behind as cache_lag_error};
+pub use {
+    catalog::{Review, ServedBy},
+    storage::behind as cache_lag_error,
+};
 
 pub use strategy::static_pod::validate_static_pod;

@@ -1,7 +1,7 @@
 //! Create requests that store nothing: authentication reviews and access reviews.
 
 use api::Status;
-use registry::Resource;
+use registry::{Resource, Review};
 use serde_json::{Value, json};
 
 use super::Request;
@@ -17,6 +17,7 @@ pub async fn evaluate(
     authorizer: &Authorizer,
     request: Request<'_>,
     row: &Resource,
+    question: Review,
     mut body: Value,
 ) -> Result<Value, Status> {
     let Request { requester, what, origin, .. } = request;
@@ -24,13 +25,13 @@ pub async fn evaluate(
         body["metadata"] = json!({"creationTimestamp": null});
     }
     row.identify_body(&what.target(), &mut body)?;
-    match row.kind.as_str() {
-        "TokenReview" => identities::token_review(authenticator, body, &origin.annotations).await,
-        "SelfSubjectReview" => Ok(identities::self_subject_review(requester, body)),
-        "SelfSubjectAccessReview" => permissions::for_self(authorizer, requester, body).await,
-        "SubjectAccessReview" => permissions::for_subject(authorizer, body, None).await,
-        "LocalSubjectAccessReview" => permissions::for_subject(authorizer, body, Some(&what.namespace)).await,
-        "SelfSubjectRulesReview" => permissions::rules(authorizer, requester, body),
-        _ => Err(Status::no_such_resource()),
+    match question {
+        Review::Token => identities::token_review(authenticator, body, &origin.annotations).await,
+        Review::SelfSubject => Ok(identities::self_subject_review(requester, body)),
+        Review::SelfSubjectAccess => permissions::for_self(authorizer, requester, body).await,
+        Review::SelfSubjectRules => permissions::rules(authorizer, requester, body),
+        Review::SubjectAccess => {
+            permissions::for_subject(authorizer, body, row.namespaced.then_some(&what.namespace)).await
+        }
     }
 }

@@ -110,7 +110,7 @@ impl Authorized<'_> {
                 let found = all.iter().find(|component| component.name == what.name);
                 found.ok_or_else(|| Status::not_found(&row.group_resource(), &what.name))?.json.bytes()
             }
-            ServedBy::Review | ServedBy::TokenIssuer | ServedBy::Connection => {
+            ServedBy::Review(_) | ServedBy::TokenIssuer | ServedBy::Connection => {
                 return Err(Status::no_such_resource());
             }
         };
@@ -138,7 +138,7 @@ impl Authorized<'_> {
             ServedBy::Components => {
                 (unstored(Box::pin(components::select(registry, options)).await?), Vec::new(), None)
             }
-            ServedBy::Review | ServedBy::TokenIssuer | ServedBy::Connection => {
+            ServedBy::Review(_) | ServedBy::TokenIssuer | ServedBy::Connection => {
                 return Err(Status::no_such_resource());
             }
         };
@@ -213,25 +213,25 @@ impl Authorized<'_> {
             options.guard = Some(upsert::guard(authorizer, requester, &target, options.guard.take()));
         }
         let (caller, authenticator) = (&requester.caller, &self.executor.authenticator);
-        let object: Object = match write {
-            Write::Create(mut body) if self.served_by() == ServedBy::Review => {
+        let object: Object = match (write, self.served_by()) {
+            (Write::Create(mut body), ServedBy::Review(question)) => {
                 let warnings = row.check_body(&mut body, options.field_validation)?;
-                let review = review::evaluate(authenticator, authorizer, self.request, row, body);
+                let review = review::evaluate(authenticator, authorizer, self.request, row, question, body);
                 Object::new(201, &Box::pin(review).await?, warnings)?
             }
-            Write::Create(body) if self.served_by() == ServedBy::TokenIssuer => {
+            (Write::Create(body), ServedBy::TokenIssuer) => {
                 let issuer = authenticator.issuer().ok_or_else(Status::no_such_resource)?;
                 let issuing =
                     token_request::issue(registry, authorizer, issuer, requester, &target, body, &options);
                 let (issued, warnings) = Box::pin(issuing).await?;
                 Object::new(201, &issued, warnings)?
             }
-            Write::Create(body) => {
+            (Write::Create(body), _) => {
                 Object { code: 201, ..registry.create(caller, &target, body, &options).await?.into() }
             }
-            Write::Update(body) => registry.update(caller, &target, body, &options).await?.into(),
-            Write::Patch(patch) => registry.patch(caller, &target, patch, &options).await?.into(),
-            Write::Delete(body) => {
+            (Write::Update(body), _) => registry.update(caller, &target, body, &options).await?.into(),
+            (Write::Patch(patch), _) => registry.patch(caller, &target, patch, &options).await?.into(),
+            (Write::Delete(body), _) => {
                 check_delete_options(&body)?;
                 // Old clients fail on 202, so only this deprecated option asks for it.
                 let waits = body["orphanDependents"] == false;

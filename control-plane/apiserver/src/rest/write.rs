@@ -174,7 +174,7 @@ fn decode(
     options: &mut WriteOptions,
 ) -> Result<body::Decoded, Status> {
     if bytes.is_empty()
-        && matches!(row.served_by(&context.what.subresource), ServedBy::Review | ServedBy::TokenIssuer)
+        && matches!(row.served_by(&context.what.subresource), ServedBy::Review(_) | ServedBy::TokenIssuer)
     {
         return Ok(serde_json::json!({}).into());
     }

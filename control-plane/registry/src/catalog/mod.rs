@@ -25,7 +25,7 @@ use serde_json::Value;
 pub(crate) use self::write_rules::{Action, WriteRule};
 use crate::{
     Apis,
-    strategy::{Selectable, StrategyRef},
+    strategy::{Selectable, StrategyRef, status},
 };
 
 /// The part of the API server that handles a resource or a subresource.
@@ -35,7 +35,7 @@ pub enum ServedBy {
     /// The generic verbs.
     Registry,
     /// The authenticator or the authorizer, which evaluates a review and stores nothing.
-    Review,
+    Review(Review),
     /// The service account token issuer.
     TokenIssuer,
     /// A connection to a node or a pod: logs, exec, attach, port forwarding and proxies.
@@ -44,6 +44,22 @@ pub enum ServedBy {
     Metrics,
     /// The health checks of the control plane components.
     Components,
+}
+
+/// The question that a review asks.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Review {
+    /// The user of a token.
+    Token,
+    /// The requester's identity.
+    SelfSubject,
+    /// Whether the requester may perform an action.
+    SelfSubjectAccess,
+    /// The requester's permissions in a namespace.
+    SelfSubjectRules,
+    /// Whether a given user may perform an action. A namespaced review covers only its namespace.
+    SubjectAccess,
 }
 
 /// A subresource of a resource.
@@ -172,6 +188,8 @@ pub struct Resource {
     /// The object schema, or `None` if the kind is not in the schema table.
     #[doc(hidden)]
     pub schema: Option<Schema>,
+    /// The validation of a status update that ignores the errors of the stored status.
+    pub(crate) status_check: Option<status::Check>,
     /// How the generic write verbs treat this resource.
     pub(crate) rules: &'static [WriteRule],
     pub(crate) served_by: ServedBy,
@@ -432,6 +450,7 @@ impl rows::Row {
             deprecation: self.deprecation.map(str::to_owned),
             strategy: StrategyRef::Builtin(self.strategy),
             schema: Schema::builtin_at(&GroupVersionKind::new(group, version, self.kind), served),
+            status_check: self.status_check,
             rules: self.rules,
             served_by: self.served_by,
             unserved: Vec::new(),

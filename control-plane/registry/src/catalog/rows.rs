@@ -8,12 +8,12 @@ use super::WriteRule::{
     LateGeneration, NoPropagation, ParsedWhole, Posts, RecordsAllocations, Registration, ReturnsDeleted,
     StatusKeepsLabels, StatusKeepsOwners, StatusOnly, UnownedSpec,
 };
-use super::{Action, ServedBy};
+use super::{Action, Review, ServedBy};
 use crate::strategy::{
     Immutable, SelectsNodes, Strategy, admission_policy, autoscaler, certificates, config, cronjob,
     definition, devices, endpoints, event, flow_control, limit_range, misc, namespace, networking, node, pod,
-    pod_template, rbac, resource_quota, service, service_cidr, signing_request, storage, storage_driver,
-    storage_migration, webhook, workload,
+    pod_template, rbac, resource_quota, service, service_cidr, signing_request, status, storage,
+    storage_driver, storage_migration, webhook, workload,
 };
 
 /// The discovery information, routing, strategy and write rules of a built-in resource.
@@ -28,6 +28,7 @@ pub(super) struct Row {
     pub(super) verbs: &'static [&'static str],
     pub(super) subresources: &'static [Sub],
     pub(super) strategy: &'static dyn Strategy,
+    pub(super) status_check: Option<status::Check>,
     pub(super) rules: &'static [WriteRule],
     pub(super) served_by: ServedBy,
     /// The warning for every request, if the resource is deprecated.
@@ -74,6 +75,10 @@ impl Row {
         self.strategy = strategy;
         self
     }
+    const fn status(mut self, check: status::Check) -> Self {
+        self.status_check = Some(check);
+        self
+    }
     const fn rules(mut self, rules: &'static [WriteRule]) -> Self {
         self.rules = rules;
         self
@@ -82,8 +87,8 @@ impl Row {
         self.verbs = verbs;
         self
     }
-    const fn review(mut self) -> Self {
-        (self.served_by, self.verbs) = (ServedBy::Review, CREATE);
+    const fn review(mut self, review: Review) -> Self {
+        (self.served_by, self.verbs) = (ServedBy::Review(review), CREATE);
         self
     }
     const fn computed(mut self, served_by: ServedBy) -> Self {
@@ -133,6 +138,7 @@ const fn row(
         verbs: ALL,
         subresources: &[],
         strategy: &Immutable(&[]),
+        status_check: None,
         rules: &[],
         served_by: ServedBy::Registry,
         deprecation: None,
@@ -209,17 +215,20 @@ pub(super) static ROWS: &[Row] = &[
         .rules(&[CreateOnUpdate]),
     cluster("", "v1", "Namespace", "namespaces")
         .strategy(&namespace::Namespace)
+        .status(status::namespace)
         .short(&["ns"])
         .verbs(NO_COLLECTION)
         .subs(&[own("finalize", &["update"]), own("status", WRITE)])
         .rules(&[ReturnsDeleted]),
     cluster("", "v1", "Node", "nodes")
         .strategy(&node::Node)
+        .status(status::node)
         .short(&["no"])
         .subs(&[connect("proxy", "NodeProxyOptions", PROXY), own("status", WRITE)])
         .rules(&[Registration, ParsedWhole]),
     namespaced("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims")
         .strategy(&storage::PersistentVolumeClaim)
+        .status(status::volume_claim)
         .short(&["pvc"])
         .subs(STATUS)
         .rules(&[ReturnsDeleted]),
@@ -230,6 +239,7 @@ pub(super) static ROWS: &[Row] = &[
         .rules(&[ReturnsDeleted]),
     namespaced("", "v1", "Pod", "pods")
         .strategy(&pod::Pod)
+        .status(status::pod::validate)
         .short(&["po"])
         .all()
         .subs(&[
@@ -258,6 +268,7 @@ pub(super) static ROWS: &[Row] = &[
     ]),
     namespaced("", "v1", "ReplicationController", "replicationcontrollers")
         .strategy(&workload::Workload { kind: workload::Kind::ReplicationController })
+        .status(status::workload)
         .short(&["rc"])
         .all()
         .subs(SCALED)
@@ -275,12 +286,14 @@ pub(super) static ROWS: &[Row] = &[
         .rules(&[ReturnsDeleted]),
     namespaced("", "v1", "Service", "services")
         .strategy(&service::Service)
+        .status(status::service)
         .short(&["svc"])
         .all()
         .subs(&[connect("proxy", "ServiceProxyOptions", PROXY), own("status", WRITE)])
         .rules(&[ReturnsDeleted, AnyLaterPrefix, CreateOnUpdate, DeletesEndpoints]),
     cluster("apiregistration.k8s.io", "v1", "APIService", "apiservices")
         .strategy(&misc::ApiService)
+        .status(status::api_service)
         .category(&["api-extensions"])
         .subs(STATUS)
         .rules(&[AnyFinalizer, StatusOnly]),
@@ -289,24 +302,28 @@ pub(super) static ROWS: &[Row] = &[
         .rules(&[AnyLaterPrefix]),
     namespaced("apps", "v1", "DaemonSet", "daemonsets")
         .strategy(&workload::Workload { kind: workload::Kind::DaemonSet })
+        .status(status::workload)
         .short(&["ds"])
         .all()
         .subs(STATUS)
         .rules(&[Generation, AnyLaterPrefix]),
     namespaced("apps", "v1", "Deployment", "deployments")
         .strategy(&workload::Workload { kind: workload::Kind::Deployment })
+        .status(status::workload)
         .short(&["deploy"])
         .all()
         .subs(SCALED)
         .rules(&[Generation, AnnotationGeneration, AnyLaterPrefix, StatusKeepsLabels]),
     namespaced("apps", "v1", "ReplicaSet", "replicasets")
         .strategy(&workload::Workload { kind: workload::Kind::ReplicaSet })
+        .status(status::workload)
         .short(&["rs"])
         .all()
         .subs(SCALED)
         .rules(&[Generation, AnyLaterPrefix]),
     namespaced("apps", "v1", "StatefulSet", "statefulsets")
         .strategy(&workload::Workload { kind: workload::Kind::StatefulSet })
+        .status(status::stateful_set)
         .short(&["sts"])
         .all()
         .subs(SCALED)
@@ -316,20 +333,26 @@ pub(super) static ROWS: &[Row] = &[
         .short(&["ev"])
         .stored_as("", "v1")
         .rules(&[CreateOnUpdate, NoPropagation, AnyLaterPrefix]),
-    cluster("authentication.k8s.io", "v1", "SelfSubjectReview", "selfsubjectreviews").review(),
-    cluster("authentication.k8s.io", "v1", "TokenReview", "tokenreviews").review(),
-    namespaced(AUTHZ, "v1", "LocalSubjectAccessReview", "localsubjectaccessreviews").review(),
-    cluster(AUTHZ, "v1", "SelfSubjectAccessReview", "selfsubjectaccessreviews").review(),
-    cluster(AUTHZ, "v1", "SelfSubjectRulesReview", "selfsubjectrulesreviews").review(),
-    cluster(AUTHZ, "v1", "SubjectAccessReview", "subjectaccessreviews").review(),
+    cluster("authentication.k8s.io", "v1", "SelfSubjectReview", "selfsubjectreviews")
+        .review(Review::SelfSubject),
+    cluster("authentication.k8s.io", "v1", "TokenReview", "tokenreviews").review(Review::Token),
+    namespaced(AUTHZ, "v1", "LocalSubjectAccessReview", "localsubjectaccessreviews")
+        .review(Review::SubjectAccess),
+    cluster(AUTHZ, "v1", "SelfSubjectAccessReview", "selfsubjectaccessreviews")
+        .review(Review::SelfSubjectAccess),
+    cluster(AUTHZ, "v1", "SelfSubjectRulesReview", "selfsubjectrulesreviews")
+        .review(Review::SelfSubjectRules),
+    cluster(AUTHZ, "v1", "SubjectAccessReview", "subjectaccessreviews").review(Review::SubjectAccess),
     namespaced("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
         .strategy(&autoscaler::Autoscaler)
+        .status(status::autoscaler)
         .short(&["hpa"])
         .all()
         .subs(STATUS)
         .rules(&[Generation, AnyLaterPrefix]),
     namespaced("autoscaling", "v1", "HorizontalPodAutoscaler", "horizontalpodautoscalers")
         .strategy(&autoscaler::Autoscaler)
+        .status(status::autoscaler)
         .short(&["hpa"])
         .all()
         .subs(STATUS)
@@ -343,6 +366,7 @@ pub(super) static ROWS: &[Row] = &[
         .rules(&[Generation, AnyLaterPrefix]),
     namespaced("batch", "v1", "Job", "jobs")
         .strategy(&workload::Workload { kind: workload::Kind::Job })
+        .status(status::job::validate)
         .all()
         .subs(STATUS)
         .rules(&[Generation]),
@@ -362,6 +386,7 @@ pub(super) static ROWS: &[Row] = &[
         .rules(&[ConditionalUpdate, StatusOnly]),
     namespaced(NET, "v1", "Ingress", "ingresses")
         .strategy(&networking::Ingress)
+        .status(status::load_balancer)
         .short(&["ing"])
         .subs(STATUS)
         .rules(&[Generation]),
@@ -382,6 +407,7 @@ pub(super) static ROWS: &[Row] = &[
         .rules(&[StatusOnly]),
     namespaced("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets")
         .strategy(&misc::DisruptionBudget)
+        .status(status::disruption_budget)
         .short(&["pdb"])
         .subs(STATUS)
         .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
@@ -411,6 +437,7 @@ pub(super) static ROWS: &[Row] = &[
         .rules(&[ReturnsDeleted]),
     cluster(STORAGE, "v1", "VolumeAttachment", "volumeattachments")
         .strategy(&storage_driver::VolumeAttachment)
+        .status(status::attachment)
         .subs(STATUS)
         .rules(&[ConditionalUpdate, ReturnsDeleted, StatusOnly]),
     cluster(STORAGE, "v1", "VolumeAttributesClass", "volumeattributesclasses")
@@ -431,6 +458,7 @@ pub(super) static ROWS: &[Row] = &[
         .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
     cluster(REG, "v1", "ValidatingAdmissionPolicy", "validatingadmissionpolicies")
         .strategy(&admission_policy::Policy { mutates: false })
+        .status(status::admission_policy)
         .category(&["api-extensions"])
         .subs(STATUS)
         .rules(&[Generation, ConditionalUpdate, AnyFinalizer, StatusOnly]),
@@ -444,6 +472,7 @@ pub(super) static ROWS: &[Row] = &[
         .rules(&[Generation, ConditionalUpdate, AnyFinalizer]),
     cluster("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "customresourcedefinitions")
         .strategy(&definition::Definition)
+        .status(status::definition)
         .short(&["crd", "crds"])
         .category(&["api-extensions"])
         .subs(STATUS)
@@ -485,10 +514,12 @@ pub(super) static ROWS: &[Row] = &[
         .rules(&[Generation, ReturnsDeleted]),
     cluster(FLOW, "v1", "FlowSchema", "flowschemas")
         .strategy(&flow_control::FlowSchema)
+        .status(status::flow_control)
         .subs(STATUS)
         .rules(&[Generation, StatusOnly]),
     cluster(FLOW, "v1", "PriorityLevelConfiguration", "prioritylevelconfigurations")
         .strategy(&flow_control::PriorityLevel)
+        .status(status::flow_control)
         .subs(STATUS)
         .rules(&[Generation, StatusOnly]),
     cluster("storagemigration.k8s.io", "v1", "StorageVersionMigration", "storageversionmigrations")

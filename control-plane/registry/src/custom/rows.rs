@@ -112,6 +112,7 @@ pub(super) fn rows(definition: &Value, at: i64, converter: Converter) -> Vec<Arc
                 terminating,
             })),
             schema: Some(schema),
+            status_check: None,
             rules: WriteRule::CUSTOM,
             served_by: ServedBy::Registry,
             unserved: unserved.to_vec(),

@@ -353,8 +353,8 @@ impl Write<'_> {
             (Some(old), Facet::Main) => strategy::validate_change(&**strategy, old, object, &mut causes),
             (Some(old), Facet::Status | Facet::Approval | Facet::Resize | Facet::EphemeralContainers) => {
                 strategy.validate_status(self.context(), old, object, &mut causes);
-                if self.facet == Facet::Status && !self.row.is_custom() {
-                    causes.extend(strategy::status::validate(&self.row.kind, old, object));
+                if let (Facet::Status, Some(check)) = (self.facet, self.row.status_check) {
+                    causes.extend(strategy::status::validate(check, old, object));
                 }
             }
             _ => {}

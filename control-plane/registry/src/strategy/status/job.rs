@@ -13,7 +13,7 @@ use crate::strategy::{
     rules::{IMMUTABLE, items, text},
 };
 
-pub(super) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+pub(crate) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     let is_finished = is_true(new, "Complete") || is_true(new, "Failed");
     counts(&new["status"], causes);
     validate_uncounted(&new["status"]["uncountedTerminatedPods"], is_finished, causes);

@@ -4,8 +4,8 @@
 //! [`Strategy::validate_status`](super::Strategy::validate_status).
 
 pub(crate) mod containers;
-mod job;
-mod pod;
+pub(crate) mod job;
+pub(crate) mod pod;
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -19,6 +19,7 @@ use super::{
     rules::{self, entries, items, non_negative, one_of, text},
 };
 
+const INGRESS_PATH: &str = "status.loadBalancer.ingress";
 const ATTACHMENT_METADATA_BYTES_MAX: usize = 256 * 1024;
 const ATTACHMENT_ERROR_BYTES_MAX: usize = 1024;
 const RESIZE_STATES: [&str; 5] = [
@@ -29,13 +30,17 @@ const RESIZE_STATES: [&str; 5] = [
     "NodeResizePending",
 ];
 
-/// Validates a status update of a built-in kind.
-pub(crate) fn validate(kind: &str, old: &Value, new: &Value) -> Vec<Cause> {
-    let mut causes = check(kind, old, new);
+/// Validates the status of a new object, given the old one. The resource table names each kind's check.
+pub(crate) type Check = fn(old: &Value, new: &Value, causes: &mut Vec<Cause>);
+
+/// Returns the errors that a status update introduces.
+pub(crate) fn validate(check: Check, old: &Value, new: &Value) -> Vec<Cause> {
+    let (mut causes, mut known) = (Vec::new(), Vec::new());
+    check(old, new, &mut causes);
     if causes.is_empty() {
         return causes;
     }
-    let known = check(kind, old, old);
+    check(old, old, &mut known);
     // Controllers write back list entries that they do not own, sometimes at another index.
     let key = |cause: &Cause| (cause.field.replace(char::is_numeric, ""), cause.message.clone());
     let known: BTreeSet<_> = known.iter().map(key).collect();
@@ -43,50 +48,46 @@ pub(crate) fn validate(kind: &str, old: &Value, new: &Value) -> Vec<Cause> {
     causes
 }
 
-fn check(kind: &str, old: &Value, new: &Value) -> Vec<Cause> {
-    let mut found = Vec::new();
-    let (status, causes) = (&new["status"], &mut found);
-    match kind {
-        "APIService" => each("status.conditions", &status["conditions"], conditions::status, causes),
-        "CustomResourceDefinition" => accepted_names(&status["acceptedNames"], causes),
-        "DaemonSet" | "Deployment" | "ReplicaSet" | "ReplicationController" | "StatefulSet" => {
-            workload(kind, &old["status"], status, causes);
-        }
-        "FlowSchema" | "PriorityLevelConfiguration" => {
-            unique_by("/type", "status.conditions", &status["conditions"], causes);
-            required_in_each("status.conditions", &status["conditions"], &["type"], causes);
-        }
-        "HorizontalPodAutoscaler" => counts(status, causes),
-        "Ingress" | "Service" => load_balancer(kind, new, causes),
-        "Job" => job::validate(old, new, causes),
-        "Namespace" => namespace(new, causes),
-        "Node" => {
-            node::validate_reported(&old["status"], status, causes);
-            unique("status.addresses", &status["addresses"], causes);
-        }
-        "PersistentVolumeClaim" => volume_claim(status, causes),
-        "Pod" => pod::validate(old, new, causes),
-        "PodDisruptionBudget" => {
-            conditions::validate(new, causes);
-            counts(status, causes);
-        }
-        "ValidatingAdmissionPolicy" => {
-            let warnings = &status["typeChecking"]["expressionWarnings"];
-            required_in_each(
-                "status.typeChecking.expressionWarnings",
-                warnings,
-                &["warning", "fieldRef"],
-                causes,
-            );
-            conditions::validate(new, causes);
-        }
-        "VolumeAttachment" => attachment(status, causes),
-        _ => {}
-    }
-    found
+pub(crate) fn api_service(_: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    each("status.conditions", &new["status"]["conditions"], conditions::status, causes);
 }
 
-fn workload(kind: &str, before: &Value, status: &Value, causes: &mut Vec<Cause>) {
+pub(crate) fn flow_control(_: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    let conditions = &new["status"]["conditions"];
+    unique_by("/type", "status.conditions", conditions, causes);
+    required_in_each("status.conditions", conditions, &["type"], causes);
+}
+
+pub(crate) fn autoscaler(_: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    counts(&new["status"], causes);
+}
+
+pub(crate) fn node(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    node::validate_reported(&old["status"], &new["status"], causes);
+    unique("status.addresses", &new["status"]["addresses"], causes);
+}
+
+pub(crate) fn disruption_budget(_: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    conditions::validate(new, causes);
+    counts(&new["status"], causes);
+}
+
+pub(crate) fn admission_policy(_: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    let warnings = &new["status"]["typeChecking"]["expressionWarnings"];
+    required_in_each("status.typeChecking.expressionWarnings", warnings, &["warning", "fieldRef"], causes);
+    conditions::validate(new, causes);
+}
+
+pub(crate) fn workload(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    replicas("readyReplicas", &old["status"], &new["status"], causes);
+}
+
+pub(crate) fn stateful_set(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    replicas("status.readyReplicas", &old["status"], &new["status"], causes);
+}
+
+/// `ready` is the name of the ready count in messages.
+fn replicas(ready: &str, before: &Value, status: &Value, causes: &mut Vec<Cause>) {
     counts(status, causes);
     non_negative("status.observedGeneration", status.get("observedGeneration"), causes);
     let mut invalid = |field: &str, why: &str| {
@@ -100,22 +101,24 @@ fn workload(kind: &str, before: &Value, status: &Value, causes: &mut Vec<Cause>)
         }
     }
     if count(status, "availableReplicas") > count(status, "readyReplicas") {
-        let prefix = if kind == "StatefulSet" { "status." } else { "" };
-        invalid("availableReplicas", &format!("cannot be greater than {prefix}readyReplicas"));
+        invalid("availableReplicas", &format!("cannot be greater than {ready}"));
     }
     if status["collisionCount"].as_i64() < before["collisionCount"].as_i64() {
         invalid("collisionCount", "cannot be decremented");
     }
 }
 
-fn load_balancer(kind: &str, object: &Value, causes: &mut Vec<Cause>) {
-    const PATH: &str = "status.loadBalancer.ingress";
+pub(crate) fn service(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    if new["spec"]["type"] == "LoadBalancer" {
+        load_balancer(old, new, causes);
+    } else if items(new.at("/status/loadBalancer/ingress")).next().is_some() {
+        causes.push(Cause::forbidden(INGRESS_PATH, "may only be used when `spec.type` is 'LoadBalancer'"));
+    }
+}
+
+pub(crate) fn load_balancer(_: &Value, object: &Value, causes: &mut Vec<Cause>) {
     for (at, ingress) in items(object.at("/status/loadBalancer/ingress")).enumerate() {
-        if kind == "Service" && object["spec"]["type"] != "LoadBalancer" {
-            return causes
-                .push(Cause::forbidden(PATH, "may only be used when `spec.type` is 'LoadBalancer'"));
-        }
-        let path = |field: &str| format!("{PATH}[{at}].{field}");
+        let path = |field: &str| format!("{INGRESS_PATH}[{at}].{field}");
         if let Some(ip) = non_empty_field(ingress, "ip") {
             rules::address(&path("ip"), ip, causes);
             one_of(&path("ipMode"), ingress.get("ipMode"), &["Proxy", "VIP"], causes);
@@ -131,7 +134,7 @@ fn load_balancer(kind: &str, object: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-fn namespace(object: &Value, causes: &mut Vec<Cause>) {
+pub(crate) fn namespace(_: &Value, object: &Value, causes: &mut Vec<Cause>) {
     let (phase, state) =
         if meta::is_terminating(object) { ("Terminating", "not empty") } else { ("Active", "empty") };
     if object["status"]["phase"] != phase {
@@ -140,7 +143,8 @@ fn namespace(object: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-fn volume_claim(status: &Value, causes: &mut Vec<Cause>) {
+pub(crate) fn volume_claim(_: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    let status = &new["status"];
     for field in ["capacity", "allocatedResourceStatuses", "allocatedResources"] {
         let path = format!("status.{field}");
         for (name, value) in entries(status.get(field)) {
@@ -158,7 +162,8 @@ fn volume_claim(status: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-fn attachment(status: &Value, causes: &mut Vec<Cause>) {
+pub(crate) fn attachment(_: &Value, new: &Value, causes: &mut Vec<Cause>) {
+    let status = &new["status"];
     let sizes =
         entries(status.get("attachmentMetadata")).map(|(key, value)| key.len() + text(value, "").len());
     if sizes.sum::<usize>() > ATTACHMENT_METADATA_BYTES_MAX {
@@ -177,10 +182,11 @@ fn attachment(status: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-fn accepted_names(names: &Value, causes: &mut Vec<Cause>) {
+pub(crate) fn definition(_: &Value, new: &Value, causes: &mut Vec<Cause>) {
     fn label(path: &str, name: &Value, causes: &mut Vec<Cause>) {
         rules::validate_name(NameRule::Label1035, path, name, causes);
     }
+    let names = &new["status"]["acceptedNames"];
     for (field, value) in entries(Some(names)).filter(|(field, _)| non_empty_field(names, field).is_some()) {
         let path = format!("status.acceptedNames.{field}");
         match field.as_str() {

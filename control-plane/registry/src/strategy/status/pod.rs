@@ -13,7 +13,7 @@ use crate::strategy::{
 
 const NEGATIVE: &str = "must be a non-negative integer";
 
-pub(super) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
+pub(crate) fn validate(old: &Value, new: &Value, causes: &mut Vec<Cause>) {
     let status = &new["status"];
     for (at, condition) in items(status.get("conditions")).enumerate() {
         let path = |field: &str| format!("status.conditions[{at}].{field}");
