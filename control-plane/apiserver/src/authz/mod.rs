@@ -39,6 +39,8 @@ use crate::{
 /// The reason for denying an anonymous request that a role allows.
 const ANONYMOUS_LIMIT: &str =
     "anonymous requests reach only the health, version and issuer discovery endpoints";
+/// The reason of the `AlwaysDeny` authorizer.
+const ALWAYS_DENIED: &str = "Everything is forbidden.";
 
 /// An authorization decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -171,7 +173,7 @@ impl Authorizer {
                 (Step::Node, None) => continue,
                 (Step::Rbac, _) => self.authorize_by_roles(requester, what),
                 (Step::AlwaysAllow, _) => Decision::Allow(String::new()),
-                (Step::AlwaysDeny, _) => Decision::NoOpinion("Everything is forbidden.".into()),
+                (Step::AlwaysDeny, _) => Decision::NoOpinion(ALWAYS_DENIED.into()),
                 (Step::Webhook(webhook), _) => match Box::pin(webhook.authorize(requester, what)).await {
                     Ok(decision) => decision,
                     Err(why) if webhook.denies_on_failure() => Decision::DeniedOnError(why),
@@ -221,10 +223,16 @@ impl Authorizer {
         }
     }
 
-    /// Denies an anonymous request, with an explanation if a role allows it.
+    /// Denies an anonymous request, with an explanation if a role allows it. Calls no webhook.
     pub(crate) fn deny_anonymous(&self, requester: &Identity, what: &Attributes) -> Decision {
-        let is_granted = self.authorize_by_roles(requester, what).is_allowed();
-        Decision::Deny(if is_granted { ANONYMOUS_LIMIT.into() } else { String::new() })
+        let why = if self.authorize_by_roles(requester, what).is_allowed() {
+            ANONYMOUS_LIMIT
+        } else if self.chain.load().0.iter().any(|step| matches!(step, Step::AlwaysDeny)) {
+            ALWAYS_DENIED
+        } else {
+            ""
+        };
+        Decision::Deny(why.into())
     }
 
     fn authorize_by_roles(&self, requester: &Identity, what: &Attributes) -> Decision {

@@ -252,6 +252,8 @@ async fn without_rbac_the_authorizers_decide_on_a_users_health_check() {
     let cluster = Cluster::start_with(options, Default::default()).await;
     assert_eq!(cluster.as_user("kim", &[]).await.get("/livez").await.code, 403);
     assert_eq!(cluster.without_certificate().await.get("/livez").await.code, 200);
+    let denied = cluster.without_certificate().await.get("/apis").await;
+    assert!(denied.message().ends_with(r#""/apis": Everything is forbidden."#), "{}", denied.message());
     assert_eq!(cluster.as_user("system:node:n1", &["system:nodes"]).await.get("/livez").await.code, 200);
 }
 
