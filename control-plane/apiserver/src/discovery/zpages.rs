@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use api::{Reason, Status};
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use tracing::level_filters::LevelFilter;
 
 use super::KUBERNETES_VERSION;
 use crate::{
@@ -39,6 +40,7 @@ impl Pages {
             ("secure-port", options.bind.port().to_string()),
             ("service-account-issuer", options.service_account_issuers().join(",")),
             ("token-auth-file", path(options.token_auth_file.as_deref())),
+            ("v", verbosity(LevelFilter::current()).to_owned()),
         ]);
         Self { started: Timestamp::now(), flags }
     }
@@ -60,6 +62,12 @@ impl Pages {
         });
         respond(context, "Statusz", status)
     }
+}
+
+/// Translates the most detailed log level in use to a verbosity of the Kubernetes logging conventions.
+fn verbosity(level: LevelFilter) -> &'static str {
+    let levels = [(LevelFilter::TRACE, "5"), (LevelFilter::DEBUG, "4"), (LevelFilter::INFO, "2")];
+    levels.into_iter().find(|(known, _)| *known == level).map_or("0", |(_, verbosity)| verbosity)
 }
 
 /// Returns text by default. A client that wants an object must name its group, version and kind.

@@ -238,12 +238,12 @@ async fn debugging_pages_are_text_unless_their_kind_is_requested() {
         cluster.admin().await.get("/livez/poststarthook/apiservice-discovery-controller").await.code,
         200
     );
-    for (path, kind, field) in [("/flagz", "Flagz", "flags"), ("/statusz", "Statusz", "uptimeSeconds")] {
+    for (path, kind, field) in [("/flagz", "Flagz", "/flags/v"), ("/statusz", "Statusz", "/uptimeSeconds")] {
         assert!(cluster.admin().await.with("accept", "*/*").get(path).await.body.starts_with(b"\napiserver"));
         assert_eq!(cluster.admin().await.with("accept", "application/json").get(path).await.code, 406);
         let accept = format!("application/json;g=config.k8s.io;v=v1beta1;as={kind}");
         let page = cluster.admin().await.with("accept", &accept).get(path).await.json();
-        assert!(page["kind"] == kind && !page[field].is_null(), "{page}");
+        assert!(page["kind"] == kind && page.pointer(field).is_some(), "{page}");
     }
 }
 
