@@ -181,14 +181,21 @@ fn dial(uri: &Uri) -> http_client::Dial {
 }
 
 fn tls(context: &Context) -> Result<ClientConfig, String> {
-    if context.insecure_skip_tls_verify {
-        return Err(
-            "insecure-skip-tls-verify is not supported: an attacker could read requests and forge responses"
-                .to_owned(),
-        );
-    }
-    let ca = context.certificate_authority.as_deref().ok_or("https needs a certificate-authority")?;
-    let trust = Trust::bundle(ca).map_err(|why| format!("certificate-authority: {why}"))?;
+    let trust = match (context.certificate_authority.as_deref(), context.insecure_skip_tls_verify) {
+        (Some(ca), false) => Trust::bundle(ca).map_err(|why| format!("certificate-authority: {why}"))?,
+        (None, false) => Trust::system(),
+        (Some(_), true) => {
+            return Err("certificate-authority cannot be combined with insecure-skip-tls-verify".to_owned());
+        }
+        (None, true) => {
+            tracing::warn!(
+                server = context.server,
+                "a webhook's kubeconfig sets insecure-skip-tls-verify: an attacker on the network can read its \
+                 requests and forge its responses"
+            );
+            Trust::insecure()
+        }
+    };
     let (Some(certificate), Some(key)) = (&context.client_certificate, &context.client_key) else {
         return Ok(trust.anonymous());
     };
@@ -200,15 +207,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unsafe_or_incomplete_configuration_is_refused() {
-        let refused = |server: &str, is_insecure: bool| {
+    fn a_ca_is_optional_and_excludes_skipping_verification() {
+        for (server, has_ca, is_insecure, fault) in [
+            ("https://a", false, false, None),
+            ("https://a", false, true, None),
+            (
+                "https://a",
+                true,
+                true,
+                Some("certificate-authority cannot be combined with insecure-skip-tls-verify"),
+            ),
+            ("ftp://a", false, false, Some("server: the URL must start with https:// or http://")),
+        ] {
             let mut context = Context::default();
             (context.server, context.insecure_skip_tls_verify) = (server.to_owned(), is_insecure);
-            Endpoint::new(&context, Path::new(".")).err().unwrap()
-        };
-        assert!(refused("https://a", false).contains("certificate-authority"));
-        assert!(refused("https://a", true).contains("insecure"));
-        assert!(refused("ftp://a", false).contains("https://"));
+            context.certificate_authority = has_ca.then(|| "ca".into());
+            assert_eq!(Endpoint::new(&context, Path::new(".")).err().as_deref(), fault, "{server}");
+        }
     }
 
     #[tokio::test]
