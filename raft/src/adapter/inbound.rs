@@ -133,12 +133,18 @@ impl PeerHandler for Inbound {
         Ok(encoded(&record::SnapshotAck { vote: convert::vote_record(&response.vote) }))
     }
 
-    fn forward(&self, requests: Vec<Bytes>) -> Result<Replies, Status> {
+    fn forward(&self, from: MemberId, requests: Vec<Bytes>) -> Result<Replies, Status> {
         let requests = requests.iter().map(|request| {
             let record = codec::decode(request).map_err(malformed)?;
             Ok(Request::from_record(record, request))
         });
         let requests = requests.collect::<Result<Vec<_>, Status>>()?;
+        // A removed member follows this leader until its election timeout, and must not accept writes that it
+        // will never apply. The error is retryable, because the sender may also have been added just now.
+        if !self.group.consensus.is_member(from) {
+            let refusal = encoded(&record::Response::Failed(record::Failure::NoLeader));
+            return Ok(futures::stream::repeat(refusal).take(requests.len()).boxed());
+        }
         let reply = |request| {
             let group = Arc::clone(&self.group);
             async move { encoded(&request::response_record(&group.perform(request).await)) }

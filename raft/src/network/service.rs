@@ -56,7 +56,7 @@ pub(crate) trait PeerHandler: Send + Sync + 'static {
     /// Receives a snapshot.
     async fn snapshot(&self, chunks: Chunks) -> Result<Bytes, Status>;
     /// Executes forwarded requests and responds in order.
-    fn forward(&self, requests: Vec<Bytes>) -> Result<Replies, Status>;
+    fn forward(&self, from: MemberId, requests: Vec<Bytes>) -> Result<Replies, Status>;
 }
 
 /// The gRPC service that handles requests from other members.
@@ -228,7 +228,7 @@ impl Peer for Service {
         &self,
         request: Request<ForwardRequest>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
-        let (_, from) = self.admit(&request)?;
+        let (sender, from) = self.admit(&request)?;
         let ForwardRequest { cluster_id, payloads } = request.into_inner();
         from.received(payloads.iter().map(Bytes::len).sum());
         if cluster_id != self.identity.cluster {
@@ -238,7 +238,7 @@ impl Peer for Service {
         if count > limit {
             return Err(Status::invalid_argument(format!("{count} requests in one message exceed {limit}")));
         }
-        let replies = self.handler.forward(payloads)?.inspect(move |reply| from.sent(reply.len()));
+        let replies = self.handler.forward(sender, payloads)?.inspect(move |reply| from.sent(reply.len()));
         let mut messages = batch_responses(replies.boxed()).peekable();
         // Wait for the first message, so that the headers share its packet and wake the peer only once.
         Pin::new(&mut messages).peek().await;

@@ -51,6 +51,11 @@ impl Consensus {
         members.map(|(id, member)| (MemberId(*id), (member.clone(), voters.contains(id)))).collect()
     }
 
+    /// Whether `id` is a voter or learner in the latest published membership.
+    pub(crate) fn is_member(&self, id: MemberId) -> bool {
+        self.server_metrics.borrow_watched().membership_config.membership().get_node(&id.0).is_some()
+    }
+
     /// Whether `members` can elect a leader. In a joint configuration, that takes a majority of both sets.
     pub(crate) fn is_quorum(&self, members: &BTreeSet<MemberId>) -> bool {
         let metrics = self.server_metrics.borrow_watched();

@@ -73,7 +73,7 @@ impl PeerHandler for Echo {
         Ok(Bytes::new())
     }
 
-    fn forward(&self, requests: Vec<Bytes>) -> Result<Replies, Status> {
+    fn forward(&self, _: MemberId, requests: Vec<Bytes>) -> Result<Replies, Status> {
         if requests.iter().any(Bytes::is_empty) {
             return Ok(stream::pending().boxed());
         }
