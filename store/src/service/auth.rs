@@ -7,7 +7,7 @@ use proto::etcd::{authpb, etcdserverpb as pb};
 use store_client::{Denial, Error};
 use tonic::{Request, Response, Status};
 
-use super::authentication::Allow;
+use super::authentication::{Allow, Needs, needs_leader};
 use super::{Api, GrpcResult, error};
 use crate::auth::password::PasswordHash;
 use crate::auth::{Change, Permission, PermissionKind, ROOT, State};
@@ -89,6 +89,8 @@ impl pb::auth_server::Auth for Api {
         &self,
         request: Request<pb::AuthenticateRequest>,
     ) -> GrpcResult<pb::AuthenticateResponse> {
+        // Unlike in etcd, a learner accepts logins, which its status and snapshots require.
+        self.admit(Needs::Ready, needs_leader(request.metadata())).await?;
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let token = self.handle.auth().authenticate(&name, &password).await.map_err(|error| {
             if let Error::Denied(Denial::Failed) = error {

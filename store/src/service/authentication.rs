@@ -99,6 +99,8 @@ impl Api {
     /// Waits until this member has the state that a call needs. Streams call this instead of `authorize`, and
     /// then use [`authorize_again`](Self::authorize_again) for each request.
     pub(super) async fn admit(&self, needs: Needs, needs_leader: bool) -> Result<(), Status> {
+        // An embedder's listener may outlive the member.
+        self.handle.check_running().map_err(error::status)?;
         if needs_leader && self.handle.leadership_now().leader.is_none() {
             return Err(error::no_leader());
         }

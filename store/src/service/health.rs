@@ -6,7 +6,7 @@ use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tonic_health::server::{HealthReporter, HealthService, WatchStream};
 
-use super::authentication::Needs;
+use super::authentication::{Needs, needs_leader};
 use super::{Api, GrpcResult};
 
 /// The health service of a member.
@@ -25,14 +25,14 @@ impl WhenReady {
 #[tonic::async_trait]
 impl Health for WhenReady {
     async fn check(&self, request: Request<HealthCheckRequest>) -> GrpcResult<HealthCheckResponse> {
-        self.api.admit(Needs::ReadyVoter, false).await?;
+        self.api.admit(Needs::ReadyVoter, needs_leader(request.metadata())).await?;
         self.serving.check(request).await
     }
 
     type WatchStream = WatchStream;
 
     async fn watch(&self, request: Request<HealthCheckRequest>) -> GrpcResult<WatchStream> {
-        self.api.admit(Needs::ReadyVoter, false).await?;
+        self.api.admit(Needs::ReadyVoter, needs_leader(request.metadata())).await?;
         self.serving.watch(request).await
     }
 }

@@ -136,6 +136,13 @@ impl Check {
     async fn run(self, handle: &Handle, needs_ready: bool) -> (&'static str, Result<(), String>) {
         let wrong = |is: bool, what: &str| if is { Err(what.to_owned()) } else { Ok(()) };
         let result = match self {
+            Self::DataCorruption | Self::NonLearner if handle.is_stopped() => {
+                Err(Outage::Stopped.to_string())
+            }
+            // A member that is not ready knows neither the alarms nor its own role.
+            Self::DataCorruption | Self::NonLearner if needs_ready && !handle.is_ready() => {
+                Err(Outage::NotReady.to_string())
+            }
             Self::DataCorruption => wrong(
                 handle.maintenance().corrupt_members().contains(&handle.member_id()),
                 "alarm activated: CORRUPT",
