@@ -28,6 +28,7 @@ mod retention;
 mod rotation;
 mod scripts;
 mod single;
+mod states;
 mod suite;
 mod typed;
 mod upgrades;

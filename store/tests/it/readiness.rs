@@ -1,4 +1,4 @@
-//! Tests members whose state is empty or outdated (invariant S11).
+//! Tests members whose state is empty or outdated (invariant S11). See also [`states`](crate::states).
 
 use std::net::SocketAddr;
 
@@ -36,16 +36,16 @@ const BEYOND_LOCAL_STATE: [&str; 9] = [
 ];
 
 /// A cluster with the key `old`, and a fourth member whose incoming peer traffic can be delayed.
-struct Scene {
-    cluster: Cluster,
-    options: Options,
-    is_connected: watch::Sender<bool>,
+pub struct Scene {
+    pub cluster: Cluster,
+    pub options: Options,
+    pub is_connected: watch::Sender<bool>,
     _proxy: JoinSet<()>,
 }
 
 impl Scene {
     /// Starts the fourth member, which receives nothing until it is connected.
-    async fn start() -> (Self, Server) {
+    pub async fn start(is_learner: bool) -> (Self, Server) {
         let cheap = |options: Options| options.configure(|it| it.bcrypt_cost = 4);
         let cluster = Cluster::start_on(cheap, simulated_disk()).await;
         put_with_retries(&cluster.handle("a"), "old", "value").await;
@@ -57,7 +57,7 @@ impl Scene {
             members.values().all(|(member, _)| !member.client_urls.is_empty()).then_some(())
         })
         .await;
-        cluster.handle("a").members().add(peer_url.clone(), false).await.unwrap();
+        cluster.handle("a").members().add(peer_url.clone(), is_learner).await.unwrap();
         let (peer, client) = (bind().0, bind().0);
         let options = cluster.joining(peer_url).configure(|it| {
             it.listen_peer = vec![peer.local_addr().unwrap()];
@@ -72,7 +72,7 @@ impl Scene {
     }
 
     /// Lets the fourth member catch up and become a voter.
-    async fn join(&self, server: &Server) {
+    pub async fn join(&self, server: &Server) {
         self.is_connected.send_replace(true);
         let member = server.handle();
         member.ready().await.unwrap();
@@ -109,8 +109,8 @@ async fn proxy(front: TcpListener, back: SocketAddr, is_connected: watch::Receiv
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joining_member_reports_only_its_status() {
-    let (scene, server) = Scene::start().await;
+async fn a_joining_member_refuses_embedded_reads() {
+    let (scene, server) = Scene::start(false).await;
     let member = server.handle();
     let old = Range::new(KeyRange::Key("old".into())).configure(|it| it.serializable = true);
     let txn = Txn { success: vec![Op::Range(old.clone())], ..Txn::default() };
@@ -121,37 +121,14 @@ async fn a_joining_member_reports_only_its_status() {
         member.watch_prefix("", None).map(|result| ("watch", result.map(drop))).boxed(),
         member.past().unwrap().oldest(old.keys.clone()).map(|result| ("oldest", result.map(drop))).boxed(),
     ]);
-    let mut calls = calls();
-    calls.extend(["Check", "Watch"].map(|method| format!("grpc.health.v1.Health/{method}")));
-    let remote = join_all(calls.iter().map(|call| invoke(server.client_routes(), call)));
-    let (embedded, remote) = tokio::join!(embedded, remote);
-    for (call, result) in embedded {
+    for (call, result) in embedded.await {
         assert!(matches!(result, Err(Error::Outage(Outage::NotReady))), "{call}: {result:?}");
-    }
-    for (call, result) in calls.iter().zip(remote) {
-        let expected = if call == STATUS { Code::Ok } else { Code::Unavailable };
-        assert_eq!(error_of(&result).0, expected, "{call}: {result:?}");
-    }
-    let (clients, metrics) = (scene.options.listen_client[0], scene.options.listen_metrics[0]);
-    for (address, path, is_ok) in [
-        (clients, "/health", false),
-        (clients, "/health?serializable=true", false),
-        (clients, "/readyz?exclude=linearizable_read", false),
-        (clients, "/livez", true),
-        (clients, "/version", true),
-        (clients, "/metrics", true),
-        (metrics, "/health", false),
-        (metrics, "/health?serializable=true", true),
-        (metrics, "/livez", true),
-    ] {
-        let (status, body) = http_request(address, &format!("GET {path}")).await;
-        assert_eq!(status == OK, is_ok, "{path} at {address}: {body}");
     }
     assert_eq!(member.maintenance().inspect("old".into()).await.unwrap(), None);
 
     scene.join(&server).await;
     assert_eq!(member.range(old).await.unwrap().count, 1);
-    assert_eq!(http_request(clients, "GET /health?serializable=true").await.0, OK);
+    assert_eq!(http_request(scene.options.listen_client[0], "GET /health?serializable=true").await.0, OK);
     invoke(server.client_routes(), "grpc.health.v1.Health/Check").await.unwrap();
 }
 
@@ -168,7 +145,7 @@ async fn a_member_that_missed_the_enabling_of_auth_admits_no_anonymous_call() {
 }
 
 async fn call_while_catching_up(absence: Absence) {
-    let (scene, mut server) = Scene::start().await;
+    let (scene, mut server) = Scene::start(false).await;
     if absence != Absence::Joining {
         scene.join(&server).await;
         scene.is_connected.send_replace(false);
