@@ -188,6 +188,13 @@ pub const WATCHES_MAX: usize = 1_000_000;
 /// forgotten, and its cancellation is not confirmed.
 pub const COMPACTED_WATCH_IDS_MAX: usize = 10_000;
 
+/// The part of a request's timeout that is allowed for queuing, computation and disk I/O, as in etcd.
+pub const REQUEST_WORK_MS: u64 = 5000;
+
+/// A request stops waiting for a leader this long before its timeout. It then fails without effect, whereas a
+/// write that is sent at the last moment would have an unknown outcome.
+pub const LEADER_WAIT_MARGIN_MS: u64 = 500;
+
 /// Minimum lease TTL in election timeouts, as in etcd. A new leader needs time to receive a renewal.
 pub const LEASE_TTL_ELECTIONS_MIN: f64 = 1.5;
 

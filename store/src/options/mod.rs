@@ -112,7 +112,7 @@ pub struct Options {
     /// members. Default: 100, as in etcd.
     pub heartbeat_interval_ms: u64,
     /// Milliseconds without a heartbeat before a member starts an election, plus up to 25% jitter. Default:
-    /// 1000, as in etcd.
+    /// 1000, as in etcd. Reads and writes time out after 5 s plus two election timeouts.
     pub election_timeout_ms: u64,
     /// The number of log entries after which the state is flushed, which bounds replay at restart. 24 MiB of
     /// commands also trigger a flush. Default: 100,000.
@@ -367,6 +367,11 @@ impl Options {
             return Err(Error::Options { option: "members", detail });
         }
         Ok(())
+    }
+
+    /// The timeout of reads and writes. As in etcd, it leaves time for an election.
+    pub(crate) fn request_timeout_ms(&self) -> u64 {
+        crate::limits::REQUEST_WORK_MS + 2 * self.election_timeout_ms
     }
 }
 

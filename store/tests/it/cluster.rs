@@ -401,6 +401,23 @@ async fn a_member_without_a_quorum_reports_no_leader() {
     assert_eq!(ended.message(), "etcdserver: no leader");
 }
 
+#[tokio::test(start_paused = true)]
+async fn requests_wait_for_a_leader_according_to_the_election_timeout() {
+    for (election_timeout_ms, waited_s) in [(1000, 6), (5000, 14)] {
+        let scratch = tempfile::tempdir().unwrap();
+        let (peer, url) = bind();
+        let members = [("a".to_owned(), url), ("b".to_owned(), "http://127.0.0.1:1".to_owned())];
+        let options = Options::member("a", scratch.path().join("a"), BTreeMap::from(members))
+            .configure(|it| it.election_timeout_ms = election_timeout_ms);
+        let listeners = Listeners { peer: vec![peer], client: vec![bind().0] };
+        let server = Server::start_with(options, listeners, simulated_disk()).await.unwrap();
+        let (raft, since) = (server.handle().raft().clone(), Instant::now());
+        let (read, write) = tokio::join!(raft.read_index(), raft.propose("command".into()));
+        assert!(read.is_err() && matches!(write, Err(raft::Error::NoLeader)), "{read:?}, {write:?}");
+        assert_eq!(since.elapsed().as_secs(), waited_s);
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn promotion_survives_an_unstarted_member_and_loss_of_the_adding_member() {
     let mut cluster = Cluster::on_simulated_disk().await;

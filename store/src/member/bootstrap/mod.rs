@@ -28,7 +28,7 @@ use crate::Error;
 use crate::data_dir::{self, Identity, identity, set_aside};
 use crate::limits::{
     CHECKPOINT_QUOTA_DIVISOR, CLUSTER_PROBE_TIMEOUT, ENGINE_RESERVE_BYTES, IN_MEMORY_LOG_BYTES_MAX,
-    JOIN_ATTEMPTS, JOIN_TIMEOUT, RECORD_BYTES_MAX,
+    JOIN_ATTEMPTS, JOIN_TIMEOUT, LEADER_WAIT_MARGIN_MS, RECORD_BYTES_MAX,
 };
 use crate::machine::Machine;
 use crate::options::{ClusterState, Options};
@@ -297,6 +297,9 @@ pub async fn start_raft(
         snapshot_bytes: sizes.snapshot_bytes,
         log_reserve_bytes: ENGINE_RESERVE_BYTES.min(options.free_bytes_min / 2),
         command_bytes_max: RECORD_BYTES_MAX,
+        propose_timeout_ms: options.request_timeout_ms(),
+        read_timeout_ms: options.request_timeout_ms(),
+        leader_wait_ms: options.request_timeout_ms() - LEADER_WAIT_MARGIN_MS,
         ..defaults
     };
     Ok(Node::start_on(raft_options, machine, tls, dependencies.raft).await?)
