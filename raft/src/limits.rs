@@ -266,7 +266,7 @@ pub(crate) const FIRST_STATUS_MAX: Duration = Duration::from_secs(5);
 /// recorded. Further ones are not recorded. Replacing one member per day reaches this limit in a decade.
 pub(crate) const INCARNATIONS_MAX: usize = 4096;
 
-/// How long a follower delays the response to a forwarded command while waiting to apply it locally.
+/// How long forwarded commands wait together to be applied locally. After that, each waits by itself.
 pub(crate) const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// How long to wait for a former leader's response once the new leader is known. After a leadership transfer,

@@ -224,9 +224,9 @@ impl LeaderClient {
         Ok(())
     }
 
-    /// Waits until a forwarded command is also applied locally, so that the caller can read its own write.
-    /// Responses are ordered, so it is enough to wait for the last response in each message. The timeout is
-    /// short because this member may be lagging.
+    /// Waits until a forwarded command is also applied locally, so that each caller is woken only once.
+    /// Responses are ordered, so it is enough to wait for the last response in each message. If this member
+    /// lags, the callers continue to wait in the router, and this task reads the next message.
     async fn wait_applied(&self, response: &[u8]) {
         if let Ok(Response::Applied { id, .. }) = codec::decode(response) {
             let mut applied = self.applied.clone();

@@ -122,7 +122,19 @@ impl Router {
         until: Instant,
     ) -> Result<Outcome, Failed> {
         match self.forwarder.forward(leader, request, until).await {
-            Ok(payload) => outcome_of(request, &payload),
+            Ok(payload) => {
+                let outcome = outcome_of(request, &payload)?;
+                if let Outcome::Applied { id, .. } = &outcome {
+                    // The caller must see its own write in the local state. A stopped member serves no reads.
+                    let applied = self.group.reads.wait_applied(id.index, until);
+                    if let Some(Err(Error::ReadNotConfirmed { detail })) =
+                        self.stopped.run_until_cancelled(applied).await
+                    {
+                        return Err(outcome_lost(request, detail));
+                    }
+                }
+                Ok(outcome)
+            }
             Err(CallError::NotSent(detail)) => Err(Failed::Retryable(Error::NotSent { to: leader, detail })),
             Err(CallError::Foreign(detail)) => Err(Failed::Final(Error::ForeignCluster { detail })),
             Err(CallError::Lost(detail)) => Err(outcome_lost(request, detail)),

@@ -53,14 +53,17 @@ async fn any_member_takes_proposals_and_any_member_reads_them() {
 async fn a_write_through_a_follower_is_visible_on_it() {
     let cluster = Cluster::on_simulated_disks(3).await;
     let follower = cluster.leader().await % 3 + 1;
-    let mut late = 0;
     for number in 0..200 {
         cluster.handle(follower).propose(command(number)).await.unwrap();
-        late += usize::from(cluster.commands(follower).last() != Some(&command(number)));
+        assert_eq!(cluster.commands(follower).last(), Some(&command(number)));
     }
-    // Tolerate a few commands that are not yet applied on the follower when `propose` returns. The wait for
-    // the local apply has a timeout, which a busy machine can hit.
-    assert!(late < 10, "{late} of 200 were not there yet");
+    let (handle, paused) = (cluster.handle(follower), cluster.machine(follower).pause());
+    let mut proposal = Box::pin(handle.propose(command(200)));
+    let early = tokio::time::timeout(Duration::from_millis(600), &mut proposal).await;
+    assert!(early.is_err(), "the follower responded before it applied the command: {early:?}");
+    drop(paused);
+    proposal.await.unwrap();
+    assert_eq!(cluster.commands(follower).last(), Some(&command(200)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -58,6 +58,8 @@ pub struct Journal {
     restored: AtomicUsize,
     imaged: AtomicUsize,
     fault: Mutex<Option<Fault>>,
+    /// Blocks the next batch until the sender is dropped.
+    pause: Mutex<Option<std::sync::mpsc::Receiver<()>>>,
     /// The number of applied batches. Every other batch is applied inline.
     batches: AtomicUsize,
 }
@@ -93,6 +95,13 @@ impl Journal {
         *self.fault.lock() = Some(fault);
     }
 
+    /// Applies nothing until the result is dropped.
+    pub fn pause(&self) -> std::sync::mpsc::Sender<()> {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        *self.pause.lock() = Some(receiver);
+        sender
+    }
+
     /// Returns a new state machine with only the flushed state, isolated from the crashed member's tasks.
     fn crashed(&self) -> Self {
         let durable = self.durable.lock().clone();
@@ -106,6 +115,10 @@ fn storage(source: std::io::Error) -> StateMachineError {
 
 impl StateMachine for Journal {
     fn apply(&self, batch: &Batch) -> Result<Vec<Bytes>, StateMachineError> {
+        let pause = self.pause.lock().take();
+        if let Some(pause) = pause {
+            pause.recv().unwrap_err();
+        }
         match *self.fault.lock() {
             None => {}
             Some(Fault::Fails) => return Err(storage(std::io::Error::other("the disk is on fire"))),
@@ -131,6 +144,9 @@ impl StateMachine for Journal {
     }
 
     fn apply_at_once(&self, batch: &Batch) -> Option<Result<Vec<Bytes>, StateMachineError>> {
+        if self.pause.lock().is_some() {
+            return None;
+        }
         let applied = self.batches.load(Ordering::Relaxed).is_multiple_of(2).then(|| self.apply(batch))?;
         (!matches!(applied, Err(StateMachineError::BatchTooLarge))).then_some(applied)
     }
