@@ -118,6 +118,10 @@ pub(crate) const API_BATCH_MAX: u64 = 4096;
 /// Maximum in-flight proposals per member. Further ones fail with [`Overloaded`](crate::Error::Overloaded).
 pub(crate) const PROPOSALS_MAX: usize = 64 * 1024;
 
+/// Maximum number of committed entries that a member has yet to apply, as in etcd. Above it, the member's
+/// proposals fail with [`Overloaded`](crate::Error::Overloaded), because they would probably time out.
+pub(crate) const APPLY_BACKLOG_MAX: u64 = 5000;
+
 /// Maximum commands forwarded to the leader per message. Enough to fill [`FORWARD_BYTES_MAX`] with small
 /// commands.
 pub(crate) const FORWARD_REQUESTS_MAX: usize = 1024;

@@ -93,6 +93,9 @@ impl Handle {
         if size > limit {
             return Err(Error::TooLarge { size, limit });
         }
+        if self.router.group.consensus.apply_backlog() > limits::APPLY_BACKLOG_MAX {
+            return Err(Error::Overloaded { what: "unapplied entries" });
+        }
         let permit = self.proposals.try_acquire();
         let _permit = permit.map_err(|_| Error::Overloaded { what: "proposals" })?;
         let outcome = self.execute(Request::Propose(command), self.limits.propose).await;

@@ -67,6 +67,26 @@ async fn a_write_through_a_follower_is_visible_on_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn proposals_are_refused_while_applying_is_far_behind() {
+    let cluster = Cluster::on_simulated_disks(1).await;
+    let handle = cluster.handle(cluster.leader().await);
+    let first = handle.propose(command(0)).await.unwrap().index.0;
+    let paused = cluster.machine(1).pause();
+    let mut clients = tokio::task::JoinSet::new();
+    for _ in 0..5001 {
+        let handle = handle.clone();
+        clients.spawn(async move { handle.propose(command(1)).await });
+    }
+    wait_for("the backlog", || handle.status().committed.0 > first + 5000).await;
+    let refused = handle.propose(command(2)).await;
+    assert!(matches!(refused, Err(Error::Overloaded { .. })), "{refused:?}");
+    drop(paused);
+    wait_for("the backlog to be applied", || cluster.commands(1).len() == 5002).await;
+    handle.propose(command(3)).await.unwrap();
+    assert!(!cluster.commands(1).contains(&command(2)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn many_clients_share_syncs() {
     let cluster = Cluster::new(3).await;
     let mut clients = tokio::task::JoinSet::new();

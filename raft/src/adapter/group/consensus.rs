@@ -63,6 +63,12 @@ impl Consensus {
         sets.all(|voters| members.iter().filter(|id| voters.contains(&id.0)).count() > voters.len() / 2)
     }
 
+    /// The number of entries that this member knows to be committed and has not applied yet.
+    pub(crate) fn apply_backlog(&self) -> u64 {
+        let committed_next = next_index(&self.metrics.borrow_watched().local_committed);
+        committed_next.saturating_sub(self.machine.applied_next())
+    }
+
     /// Waits until openraft stops and returns the reason. Cancel-safe.
     pub(crate) async fn wait_until_stopped(&self) -> Error {
         // This channel closes when openraft stops. The metrics would wake the caller for every append.
