@@ -80,13 +80,15 @@ pub struct Deadlines {
 struct Clock {
     renewed: u64,
     since: Instant,
+    /// The token does not expire before this time.
+    kept_until: Instant,
     used: bool,
 }
 
 impl Deadlines {
     /// Replaces all tracked tokens, giving each a full TTL.
     pub fn replace(&self, tokens: impl Iterator<Item = (TokenId, u64)>, now: Instant) {
-        let clock = |renewed| Clock { renewed, since: now, used: false };
+        let clock = |renewed| Clock { renewed, since: now, kept_until: now, used: false };
         *self.tokens.lock() = tokens.map(|(id, renewed)| (id, clock(renewed))).collect();
     }
 
@@ -99,7 +101,7 @@ impl Deadlines {
         for event in events {
             match event {
                 Event::Renewed(id, renewed) => {
-                    tokens.insert(*id, Clock { renewed: *renewed, since: now, used: false });
+                    tokens.insert(*id, Clock { renewed: *renewed, since: now, kept_until: now, used: false });
                 }
                 Event::Ended(id) => {
                     tokens.remove(id);
@@ -115,10 +117,10 @@ impl Deadlines {
         }
     }
 
-    /// Resets every token to its full TTL. A new leader calls this because renewals may have been lost with
-    /// the old leader.
-    pub fn extend_all(&self, now: Instant) {
-        self.tokens.lock().values_mut().for_each(|clock| clock.since = now);
+    /// Keeps every token valid until at least `until`. A new leader calls this so that members can repeat the
+    /// renewals that failed during the election. The timers continue, so idle tokens still expire.
+    pub fn extend_all(&self, until: Instant) {
+        self.tokens.lock().values_mut().for_each(|clock| clock.kept_until = until);
     }
 
     /// Returns up to `max` recently used tokens that are due for renewal.
@@ -137,6 +139,7 @@ impl Deadlines {
         let tokens = self.tokens.lock();
         let life = ttl + ttl / TOKEN_RENEWALS_PER_TTL;
         let due = tokens.iter().filter(|(_, clock)| !clock.used && now.duration_since(clock.since) >= life);
+        let due = due.filter(|(_, clock)| clock.kept_until <= now);
         due.map(|(id, clock)| (*id, clock.renewed)).take(max).collect()
     }
 }
@@ -172,8 +175,9 @@ mod tests {
         deadlines.apply(&[Event::Renewed(used, 7), Event::Ended(idle)], after(40));
         assert_eq!(deadlines.due_for_renewal(TTL, after(60), 9), [], "already renewed");
         assert_eq!(deadlines.due(TTL, after(80), 9), [(used, 7)]);
-        deadlines.extend_all(after(80));
-        assert_eq!(deadlines.due(TTL, after(100), 9), []);
+        deadlines.extend_all(after(85));
+        assert_eq!(deadlines.due(TTL, after(84), 9), []);
+        assert_eq!(deadlines.due(TTL, after(85), 9), [(used, 7)], "an election does not restart the TTL");
         deadlines.replace([(idle, 9)].into_iter(), after(100));
         assert_eq!(deadlines.due(TTL, after(140), 9), [(idle, 9)]);
     }

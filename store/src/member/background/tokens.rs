@@ -27,7 +27,7 @@ pub async fn run(member: Handle) -> Result<(), Error> {
             continue;
         }
         if term.replace(now.term) != Some(now.term) {
-            tokens.extend_all(Instant::now());
+            tokens.extend_all(Instant::now() + Duration::from_millis(member.options().request_timeout_ms()));
         }
         let due = tokens.due(ttl, Instant::now(), TOKENS_PER_COMMAND_MAX);
         propose(&member, due, |tokens| Change::TokensExpire { term: now.term.0, tokens }).await;
