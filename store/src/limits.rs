@@ -148,6 +148,12 @@ pub const LEASES_RESCHEDULED_MAX: usize = 1000;
 /// an outage that a member does not notice, and a client's reconnection backoff.
 pub const LEASE_RESTART_MAX: Duration = Duration::from_secs(60);
 
+/// An election spreads the deadlines of leases if there are at least this many, as in etcd.
+pub const LEASES_SPREAD_MIN: usize = 1000;
+
+/// Maximum number of deadlines per second after they were spread, as in etcd.
+pub const LEASES_SPREAD_PER_SECOND: usize = 750;
+
 /// Maximum number of lease renewals batched into one command.
 pub const LEASE_RENEWALS_PER_COMMAND_MAX: usize = 1000;
 

@@ -15,7 +15,7 @@ use store_client::LeaseId;
 use tokio::time::Instant;
 
 use crate::engine::Reader;
-use crate::limits::{LEASE_RESTART_MAX, LEASES_RESCHEDULED_MAX};
+use crate::limits::{LEASE_RESTART_MAX, LEASES_RESCHEDULED_MAX, LEASES_SPREAD_MIN, LEASES_SPREAD_PER_SECOND};
 use crate::mvcc::Error;
 use crate::mvcc::layout::{self, LeaseRecord};
 
@@ -121,12 +121,24 @@ impl Deadlines {
     /// A short lease restarts with its full TTL. A long one resumes with the time that it had left, but at
     /// least [`LEASE_RESTART_MAX`], so that it expires even if leaders change more often than its TTL. Both
     /// also get `grace` for their clients to reconnect.
+    ///
+    /// Leases with equal TTLs would then expire together, so large numbers of deadlines are spread out.
     pub fn extend_all(&self, now: Instant, outage: Duration, grace: Duration) {
         let mut table = self.table.lock();
-        let leases: Vec<_> = table.leases.iter().map(|(id, lease)| (*id, *lease)).collect();
-        for (id, lease) in leases {
+        let extend = |(id, lease): (&LeaseId, &Lease)| {
             let resumed = (lease.deadline + outage).max(now + LEASE_RESTART_MAX);
-            table.set_deadline(id, lease.record, resumed.min(deadline(lease.record, now)) + grace);
+            (resumed.min(deadline(lease.record, now)) + grace, *id, lease.record)
+        };
+        let mut leases: Vec<_> = table.leases.iter().map(extend).collect();
+        if leases.len() >= LEASES_SPREAD_MIN {
+            leases.sort_unstable_by_key(|(deadline, id, _)| (*deadline, *id));
+            for at in LEASES_SPREAD_PER_SECOND..leases.len() {
+                let earliest = leases[at - LEASES_SPREAD_PER_SECOND].0 + Duration::from_secs(1);
+                leases[at].0 = leases[at].0.max(earliest);
+            }
+        }
+        for (deadline, id, record) in leases {
+            table.set_deadline(id, record, deadline);
         }
     }
 
@@ -173,12 +185,11 @@ impl Deadlines {
     /// the lease is unknown or overdue, in which case the renewal must go through the log.
     pub fn renew(&self, id: LeaseId, now: Instant) -> Option<i64> {
         let mut table = self.table.lock();
-        let Table { leases, ending, .. } = &mut *table;
-        let lease = leases.get_mut(&id)?;
-        if lease.deadline <= now || ending.contains(&id) {
+        let lease = *table.leases.get(&id)?;
+        if lease.deadline <= now || table.ending.contains(&id) {
             return None;
         }
-        lease.deadline = deadline(lease.record, now);
+        table.set(id, lease.record, now);
         Some(lease.record.granted_ttl_s)
     }
 
@@ -262,6 +273,23 @@ mod tests {
                 Some(left_s),
                 "{ttl_s} s, elected at {elected_s} s"
             );
+        }
+    }
+
+    #[test]
+    fn an_election_spreads_the_deadlines_of_many_leases() {
+        let start = Instant::now();
+        for (count, expected) in
+            [(999, [999, 999, 999]), (1000, [750, 1000, 1000]), (2000, [750, 1500, 2000])]
+        {
+            let deadlines = Deadlines::default();
+            deadlines.replace((1..=count).map(|id| (LeaseId(id), record(10, 5))).collect(), start);
+            deadlines.extend_all(start, Duration::ZERO, Duration::ZERO);
+            let due_by = |seconds| {
+                let due = || deadlines.due(start + Duration::from_secs(seconds), usize::MAX);
+                due().or_else(due).unwrap().len()
+            };
+            assert_eq!([10, 11, 12].map(due_by), expected, "{count} leases");
         }
     }
 
