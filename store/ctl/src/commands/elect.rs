@@ -9,12 +9,9 @@ use proto::etcd::v3electionpb::election_client::ElectionClient;
 use proto::etcd::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
 
 use super::GlobalFlags;
-use super::session::{interrupted, with_lease};
+use super::session::{DEFAULT_TTL_S, interrupted, with_lease};
 use crate::Error;
 use crate::output::kv_responses;
-
-/// The session TTL in seconds, after which an unresponsive leader loses its leadership. Matches etcdctl.
-const TTL_S: i64 = 60;
 
 /// Campaign in a leader election until interrupted, or observe it
 #[derive(Clone, Debug, clap::Args)]
@@ -72,7 +69,7 @@ async fn campaign(
         client.resign(ResignRequest { leader: Some(elected) }).await?;
         outcome
     };
-    with_lease(&connection, &channel, TTL_S, work).await
+    with_lease(&connection, &channel, DEFAULT_TTL_S, work).await
 }
 
 async fn listen(global: &GlobalFlags, name: String, out: &mut (dyn Write + Send)) -> Result<(), Error> {

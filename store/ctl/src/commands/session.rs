@@ -12,11 +12,14 @@ use crate::Error;
 use crate::connection::{AuthenticatedChannel, ConnectionFlags};
 use crate::error::needs_login;
 
+/// The default session TTL in seconds, as in etcd's client.
+pub const DEFAULT_TTL_S: i64 = 60;
+
 /// The minimum interval between renewals, and the retry delay after a failure.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
 /// Grants a lease, runs `work` with its ID while renewing it, and then revokes it. If the lease expires,
-/// cancels `work` and fails.
+/// cancels `work` and fails. A TTL that is not positive means [`DEFAULT_TTL_S`].
 pub async fn with_lease<F>(
     connection: &ConnectionFlags,
     channel: &AuthenticatedChannel,
@@ -27,6 +30,7 @@ where
     F: Future<Output = Result<(), Error>>,
 {
     let mut leases = LeaseClient::new(channel.clone());
+    let ttl_s = if ttl_s > 0 { ttl_s } else { DEFAULT_TTL_S };
     let started = Instant::now();
     let granted = leases.lease_grant(pb::LeaseGrantRequest { ttl: ttl_s, id: 0 }).await?.into_inner();
     let outcome = tokio::select! {

@@ -411,8 +411,10 @@ async fn a_lock_is_held_while_a_command_runs() {
     assert_eq!(failed.unwrap_err(), "exit status 3");
     store.check("get --prefix l/", "").await;
     store.check("lease list", "found 0 leases\n").await;
-    let shown = store.see(&["lock", "m"], |text| text.ends_with("\n\n")).await;
+    let shown = store.see(&["lock", "--ttl=0", "m"], |text| text.ends_with("\n\n")).await;
     store.check("get --prefix m/", &shown).await;
+    let lease = store.run_ctl(&format!("lease timetolive {}", &shown.trim()["m/".len()..])).await.unwrap();
+    assert!(lease.contains("TTL(60s)"), "{lease}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
