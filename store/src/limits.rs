@@ -154,6 +154,10 @@ pub const LEASES_SPREAD_MIN: usize = 1000;
 /// Maximum number of deadlines per second after they were spread, as in etcd.
 pub const LEASES_SPREAD_PER_SECOND: usize = 750;
 
+/// How long a renewal waits for the log before it is also sent to the leader's memory. Much longer than a healthy
+/// commit, and much shorter than a TTL.
+pub const LEASE_LOG_WAIT: Duration = Duration::from_millis(250);
+
 /// Maximum number of lease renewals batched into one command.
 pub const LEASE_RENEWALS_PER_COMMAND_MAX: usize = 1000;
 

@@ -181,8 +181,8 @@ impl Deadlines {
         Some(due)
     }
 
-    /// Renews a lease locally in a single-member cluster and returns its TTL in seconds. Returns `None` if
-    /// the lease is unknown or overdue, in which case the renewal must go through the log.
+    /// Renews a lease on this member only, and returns its TTL in seconds. Returns `None` if the lease is
+    /// unknown or overdue, in which case the renewal must go through the log.
     pub fn renew(&self, id: LeaseId, now: Instant) -> Option<i64> {
         let mut table = self.table.lock();
         let lease = *table.leases.get(&id)?;

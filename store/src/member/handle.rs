@@ -11,8 +11,8 @@ use tokio_util::sync::CancellationToken;
 use super::background::corruption_check::Findings;
 use super::background::disk_space::DiskSpace;
 use super::{
-    Auth, Leases, Maintenance, Members, Peers, auth, lease_renewals, maintenance, members, readiness,
-    time_record,
+    Auth, Leases, Maintenance, Members, Peers, auth, lease_renewals, lease_timers, maintenance, members,
+    readiness, time_record,
 };
 use crate::auth::jwt::Signer;
 use crate::auth::{Caller, password::Hasher};
@@ -69,6 +69,7 @@ pub(super) struct Shared {
     pub(super) readiness: readiness::State,
     pub(super) auth: auth::State,
     pub(super) lease_renewals: lease_renewals::Sender,
+    pub(super) leader_connection: lease_timers::Connection,
     pub(super) members: members::State,
     pub(super) maintenance: maintenance::State,
     pub(super) disk_space: DiskSpace,
@@ -119,6 +120,7 @@ impl Handle {
             machine,
             options,
             lease_renewals,
+            leader_connection: lease_timers::Connection::default(),
             members: members::State::default(),
             maintenance: maintenance::State::default(),
             disk_space: DiskSpace::default(),

@@ -2,12 +2,15 @@
 //!
 //! The leader decides when a lease expires; see [`background`](super::background).
 
+use std::pin::pin;
+use std::time::Duration;
+
 use store_client::{Error, Lease, LeaseId, Revision, validate};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Handle;
 use super::auth_retry::retry_if_auth_changes;
-use crate::limits::{LEASE_TTL_ELECTIONS_MIN, LEASES_MAX};
+use crate::limits::{LEASE_LOG_WAIT, LEASE_TTL_ELECTIONS_MIN, LEASES_MAX};
 use crate::machine::command::Command;
 
 /// The lease API of a member.
@@ -58,7 +61,7 @@ impl<'a> Leases<'a> {
         }
         let ttl_s = match self.renew_in_memory(id) {
             Some(ttl_s) => ttl_s,
-            None => self.member.shared.lease_renewals.renew(id).await?,
+            None => self.renew_in_cluster(id).await?,
         };
         Ok(Lease { id, granted_ttl_s: ttl_s, ttl_s, keys: Vec::new() })
     }
@@ -73,6 +76,39 @@ impl<'a> Leases<'a> {
         Some(ttl_s)
     }
 
+    /// Renews a lease through the log or, if the log is full or slow, on the leader alone.
+    async fn renew_in_cluster(self, id: LeaseId) -> Result<i64, Error> {
+        let mut logged = pin!(self.member.shared.lease_renewals.renew(id));
+        // Boxed so that this rare path does not inflate the future of every renewal.
+        let on_leader = || Box::pin(self.member.leader_lease_timer(id, true));
+        match timeout(LEASE_LOG_WAIT, &mut logged).await {
+            Ok(result @ (Ok(_) | Err(Error::LeaseNotFound))) => result,
+            Ok(Err(error)) => on_leader().await.ok().flatten().ok_or(error),
+            Err(_elapsed) => tokio::select! {
+                biased;
+                result = logged => result,
+                Ok(Some(ttl_s)) = on_leader() => Ok(ttl_s),
+            },
+        }
+    }
+
+    /// Asks the leader how many seconds a lease has left. This member's own timer may have started late, as it
+    /// does after a restart.
+    async fn left_s(self, id: LeaseId) -> Result<i64, Error> {
+        let ask = async {
+            let mut backoff = retry::FAILOVER.backoff();
+            loop {
+                match self.member.leader_lease_timer(id, false).await {
+                    Ok(left_s) => return left_s.unwrap_or(0),
+                    Err(_) => backoff.wait().await,
+                }
+            }
+        };
+        let within = Duration::from_millis(self.member.options().request_timeout_ms());
+        let asked = self.member.until_stopped(timeout(within, Box::pin(ask))).await?;
+        asked.map_err(|_| Error::Timeout("the leader did not report the lease's time to live".to_owned()))
+    }
+
     pub(super) async fn time_to_live(self, id: LeaseId, keys: bool) -> Result<Lease, Error> {
         let found = retry_if_auth_changes!(self.member, |member| {
             member.read_index().await?;
@@ -81,12 +117,9 @@ impl<'a> Leases<'a> {
         })?;
         Ok(match found {
             None => Lease { id, granted_ttl_s: 0, ttl_s: -1, keys: Vec::new() },
-            Some((record, keys)) => Lease {
-                id,
-                granted_ttl_s: record.granted_ttl_s,
-                ttl_s: self.member.machine().deadlines().left_s(id, Instant::now()).unwrap_or(0),
-                keys,
-            },
+            Some((record, keys)) => {
+                Lease { id, granted_ttl_s: record.granted_ttl_s, ttl_s: self.left_s(id).await?, keys }
+            }
         })
     }
 }

@@ -30,6 +30,7 @@ mod handle;
 mod keys;
 mod kv;
 mod lease_renewals;
+mod lease_timers;
 mod leases;
 mod lock;
 mod maintenance;

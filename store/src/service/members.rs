@@ -2,6 +2,7 @@
 
 use proto::store as pb;
 use raft::MemberId;
+use store_client::LeaseId;
 use tonic::{Request, Response, Status};
 
 use super::{Api, GrpcResult, error};
@@ -50,6 +51,16 @@ impl pb::members_server::Members for Api {
         let revisions = Revisions { current: message.revision, compacted: message.compacted };
         self.handle.maintenance().accept_verdict(revisions, &verdict);
         Ok(Response::new(pb::VerdictResponse {}))
+    }
+
+    async fn lease_timer(
+        &self,
+        request: Request<pb::LeaseTimerRequest>,
+    ) -> GrpcResult<pb::LeaseTimerResponse> {
+        let pb::LeaseTimerRequest { cluster_id, lease, renew } = request.into_inner();
+        self.check_cluster(cluster_id)?;
+        let ttl_s = self.handle.own_lease_timer(LeaseId(lease), renew).await;
+        Ok(Response::new(pb::LeaseTimerResponse { ttl_s: ttl_s.map_err(error::status)? }))
     }
 
     async fn replace(&self, request: Request<pb::ReplaceRequest>) -> GrpcResult<pb::ReplaceResponse> {

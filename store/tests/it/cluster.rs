@@ -532,6 +532,32 @@ async fn leases_outlive_the_leader_and_then_expire() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_keeps_leases_alive_while_the_log_is_full() {
+    let disk = raft::disk::SimDisk::default();
+    let raft = raft::Environment { disk: Arc::new(disk.clone()), ..raft::Environment::default() };
+    let cluster =
+        Cluster::start_on(|options| options, Dependencies { raft, ..Dependencies::default() }).await;
+    let leader = cluster.leader().await;
+    let (follower, leader) = (cluster.handle(&cluster.follower(&leader)), cluster.handle(&leader));
+    let (short, long) = (LeaseId(1), LeaseId(2));
+    follower.lease_grant(short, 60).await.unwrap();
+    follower.lease_grant(long, 600).await.unwrap();
+    disk.set_capacity(Some(disk.used()));
+    wait_until("the log to be full", async || leader.put("k", vec![7; 100 << 10]).await.is_err()).await;
+    let left_s = async |id| follower.lease_time_to_live(id, false).await.unwrap().ttl_s;
+    wait_until("the leases to age", async || left_s(long).await < 598).await;
+
+    for member in [&follower, &leader] {
+        assert_eq!(member.lease_keep_alive(short).await.unwrap().ttl_s, 60);
+    }
+    // The next leader would not restart a long lease, so its renewal is not confirmed.
+    follower.lease_keep_alive(long).await.unwrap_err();
+    // The follower's own timer has not restarted.
+    assert!(left_s(long).await >= 598);
+    disk.set_capacity(None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_remote_watch_resumes_on_another_member() {
     let mut cluster = Cluster::start().await;
     let leader = cluster.leader().await;

@@ -1,7 +1,7 @@
 //! Lease expiration.
 //!
 //! Every member tracks each lease's remaining TTL, counted from when it applied the last
-//! renewal, because clients can query any member. Only the leader proposes expirations. The clocks of
+//! renewal, because it may become the leader. Only the leader proposes expirations. The clocks of
 //! different members are never compared.
 
 use tokio::time::{Duration, Instant};
