@@ -409,7 +409,7 @@ async fn requests_wait_for_a_leader_according_to_the_election_timeout() {
         let members = [("a".to_owned(), url), ("b".to_owned(), "http://127.0.0.1:1".to_owned())];
         let options = Options::member("a", scratch.path().join("a"), BTreeMap::from(members))
             .configure(|it| it.election_timeout_ms = election_timeout_ms);
-        let listeners = Listeners { peer: vec![peer], client: vec![bind().0] };
+        let listeners = Listeners::new(vec![peer], vec![bind().0]);
         let server = Server::start_with(options, listeners, simulated_disk()).await.unwrap();
         let (raft, since) = (server.handle().raft().clone(), Instant::now());
         let (read, write) = tokio::join!(raft.read_index(), raft.propose("command".into()));
