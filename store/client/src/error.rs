@@ -46,6 +46,9 @@ pub enum Error {
     /// The store is out of space. Reads still work, but writes are rejected.
     #[error("no space: {0}")]
     NoSpace(String),
+    /// A `CORRUPT` alarm is raised for the cluster. Reads still work, but writes are rejected.
+    #[error("corrupt cluster")]
+    Corrupt,
     /// This store member cannot currently serve the request, but another member may be able to.
     #[error("store unavailable: {0}")]
     Outage(Outage),
@@ -94,6 +97,7 @@ impl Error {
             | Self::Invalid(_)
             | Self::TooLarge(_)
             | Self::NoSpace(_)
+            | Self::Corrupt
             | Self::Internal(_) => false,
         }
     }
@@ -113,7 +117,8 @@ impl Error {
             | Self::Invalid(_)
             | Self::TooLarge(_)
             | Self::Slow
-            | Self::NoSpace(_) => false,
+            | Self::NoSpace(_)
+            | Self::Corrupt => false,
         }
     }
 }

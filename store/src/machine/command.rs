@@ -62,6 +62,23 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether the command changes keys or their history, or creates or removes a lease.
+    pub(crate) fn changes_data(&self) -> bool {
+        match self {
+            Self::Txn(_)
+            | Self::TxnBy(..)
+            | Self::Compact(_)
+            | Self::LeaseGrant { .. }
+            | Self::LeaseRevoke(_)
+            | Self::LeaseExpire { .. } => true,
+            Self::LeaseRenew(_)
+            | Self::RecordTime { .. }
+            | Self::Auth(_)
+            | Self::Alarm { .. }
+            | Self::RaiseLevel(_) => false,
+        }
+    }
+
     /// Encodes the command for a trusted caller.
     pub fn encode(&self) -> Result<Bytes, codec::Error> {
         codec::encode(&self.record())

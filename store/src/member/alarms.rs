@@ -6,6 +6,9 @@
 //! A member whose disk is nearly full rejects puts. If it is the leader, it transfers leadership to a member
 //! with free space, because all puts go through the leader. While a manually raised alarm is active, no
 //! member accepts puts.
+//!
+//! While a replicated `CORRUPT` alarm is active, no member proposes changes to keys or leases. The check
+//! precedes the log, so members of any version apply the same commands.
 
 use std::collections::BTreeSet;
 
@@ -65,6 +68,28 @@ impl Maintenance<'_> {
     pub fn no_space(self) -> bool {
         let by_hand = |raised: &Alarm| raised.by_hand && raised.kind == NO_SPACE;
         self.member.shared.disk_space.is_full() || self.member.machine().alarms().iter().any(by_hand)
+    }
+
+    /// Whether a replicated `CORRUPT` alarm is active.
+    pub(crate) fn is_cluster_corrupt(self) -> bool {
+        let is_member = |id| self.member.raft().status().members.contains_key(&MemberId(id));
+        let is_active = |it: &Alarm| it.kind == CORRUPT && (it.by_hand || is_member(it.member));
+        self.member.machine().alarms().iter().any(is_active)
+    }
+
+    /// Replaces the automatic `CORRUPT` alarms with alarms for `suspects`.
+    pub(super) async fn set_suspects(self, suspects: &[MemberId]) -> Result<(), Error> {
+        let wanted: BTreeSet<_> =
+            suspects.iter().map(|id| Alarm { member: id.0, kind: CORRUPT, by_hand: false }).collect();
+        let mut raised = BTreeSet::clone(&self.member.machine().alarms());
+        raised.retain(|alarm| alarm.kind == CORRUPT && !alarm.by_hand);
+        for alarm in &wanted - &raised {
+            self.set_alarm(alarm, true).await?;
+        }
+        for alarm in &raised - &wanted {
+            self.set_alarm(alarm, false).await?;
+        }
+        Ok(())
     }
 
     async fn set_alarm(self, raised: Alarm, on: bool) -> Result<(), Error> {

@@ -37,6 +37,9 @@ impl Handle {
     /// Proposes a command without retrying. Returns its response and log index.
     pub(super) async fn propose_once(&self, command: &Command) -> Result<(Response, u64), Error> {
         self.check_running()?;
+        if command.changes_data() && self.maintenance().is_cluster_corrupt() {
+            return Err(Error::Corrupt);
+        }
         let bytes = command.encode_for(self.caller()).map_err(|error| Error::TooLarge(error.to_string()))?;
         if bytes.len() > RECORD_BYTES_MAX {
             return Err(Error::TooLarge(format!("command exceeds {RECORD_BYTES_MAX} bytes")));

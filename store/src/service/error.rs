@@ -29,6 +29,7 @@ pub fn status(error: Error) -> Status {
             Status::new(code, format!("etcdserver: {text}"))
         }
         Error::TooLarge(_) => request_too_large(),
+        Error::Corrupt => Status::data_loss("etcdserver: corrupt cluster"),
         Error::NoSpace(_) => Status::resource_exhausted("etcdserver: mvcc: database space exceeded"),
         Error::Timeout(text) if [LEADER_LOST, LEADER_CHANGED].contains(&text.as_str()) => {
             Status::unavailable(format!("etcdserver: {text}"))

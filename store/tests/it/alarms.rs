@@ -8,6 +8,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::cluster::{Cluster, put_with_retries, wait_for, wait_until};
+use crate::plain::{OK, http_request};
 use crate::single::{listen, quick, restart};
 
 crate::engines::also_on_memory_engine! {
@@ -92,4 +93,21 @@ async fn a_full_disk_alarm_is_cluster_wide_until_space_is_freed() {
     wait_for("space", || (!handle.maintenance().no_space()).then_some(())).await;
     wait_until("the alarm to end", async || alarms().await.is_empty()).await;
     assert!(!refuses(handle).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manual_corruption_alarm_rejects_writes_and_fails_health_checks() {
+    let (server, address) = listen(Options::in_memory()).await;
+    let channel = connect(&format!("http://{address}")).await;
+    put(&channel).await.unwrap();
+    let corrupt = (Code::DataLoss, "etcdserver: corrupt cluster".to_owned());
+    for (action, expected) in [(AlarmAction::Activate, Err(corrupt)), (AlarmAction::Deactivate, Ok(()))] {
+        alarm(&channel, action, 7, pb::AlarmType::Corrupt.into()).await;
+        assert_eq!(put(&channel).await, expected);
+        for request in ["GET /health", "GET /readyz"] {
+            assert_eq!(http_request(address, request).await.0 == OK, expected.is_ok(), "{request}");
+        }
+        assert_eq!(http_request(address, "GET /livez").await.0, OK);
+    }
+    server.stop().await.unwrap();
 }

@@ -152,18 +152,7 @@ async fn a_member_with_another_state_is_found_by_its_hash_and_stops() {
     let revision = cluster.handle(&victim).revision().0;
     cluster.stop(&victim).await;
     let options = cluster.options[&victim].clone();
-    {
-        // Background work of the stopped member may still have the database open.
-        let engine = wait_for("the state to be given back", || {
-            engine::open(&options.data_dir.join("state"), None).ok()
-        })
-        .await;
-        let mut batch = Batch::default();
-        let wrong = Version::Written { age: 0, version: 1, lease: 0, value: b"wrong" };
-        batch.put(layout::version_key(b"k", revision).freeze(), wrong.encode());
-        engine.write(&batch).unwrap();
-        assert!(engine.flush().unwrap());
-    }
+    falsify(&options, revision).await;
     let server = restart(options.clone()).await;
     let id = server.handle().member_id();
     tokio::time::timeout(DEADLINE, server.handle().stopped()).await.expect("the damaged member is found");
@@ -386,4 +375,38 @@ async fn a_member_that_is_damaged_again_within_an_hour_is_not_replaced() {
         let refused = refusal(&options).await.to_string();
         assert!(refused.contains(expected), "{replaced_minutes_ago}, {damaged_minutes_ago}: {refused}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hashes_without_a_majority_stop_writes_until_there_is_one() {
+    let check = |options: Options| options.configure(|it| it.hash_check_interval_s = 1);
+    let mut cluster = Cluster::start_with(check).await;
+    put_with_retries(&cluster.handle("a"), "k", "right").await;
+    cluster.agree().await;
+    let revision = cluster.handle("b").revision().0;
+    cluster.stop("b").await;
+    cluster.stop("c").await;
+    falsify(&cluster.options["b"], revision).await;
+    cluster.restart("b").await;
+    for name in ["a", "b"] {
+        let kv = cluster.handle(name);
+        let is_refused = async || matches!(kv.put("other", "").await, Err(Refusal::Corrupt));
+        crate::cluster::wait_until("the alarm", is_refused).await;
+    }
+    cluster.restart("c").await;
+    let kv = cluster.handle("a");
+    crate::cluster::wait_until("the alarm to end", async || kv.put("other", "").await.is_ok()).await;
+}
+
+/// Changes the value of `k` at `revision` in the database of a stopped member.
+async fn falsify(options: &Options, revision: i64) {
+    // Background work of the stopped member may still have the database open.
+    let engine =
+        wait_for("the state to be given back", || engine::open(&options.data_dir.join("state"), None).ok())
+            .await;
+    let mut batch = Batch::default();
+    let wrong = Version::Written { age: 0, version: 1, lease: 0, value: b"wrong" };
+    batch.put(layout::version_key(b"k", revision).freeze(), wrong.encode());
+    engine.write(&batch).unwrap();
+    assert!(engine.flush().unwrap());
 }

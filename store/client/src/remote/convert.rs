@@ -207,6 +207,7 @@ pub(super) fn error(status: &Status) -> Error {
         (_, "requested lease not found") => Error::LeaseNotFound,
         (_, "lease already exists") => Error::LeaseExists,
         (_, "mvcc: database space exceeded") => Error::NoSpace(text.to_owned()),
+        (_, "corrupt cluster") => Error::Corrupt,
         (_, "no leader") => Error::Outage(Outage::NoLeader),
         (_, "too many requests") => Error::Outage(Outage::Busy),
         (_, "rpc not supported for learner") => Error::Outage(Outage::Learner),

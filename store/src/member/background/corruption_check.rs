@@ -7,8 +7,9 @@
 //! ```
 //!
 //! A member stops only if the hash that it computed itself differs from the majority's hash. If no hash has a
-//! majority, no member stops and all are reported as corrupt. Hashing is throttled to leave most disk
-//! bandwidth to clients.
+//! majority, no member stops. Instead, the leader raises a replicated alarm for each, which rejects writes until
+//! it is disarmed or a later check finds a majority. Hashing is throttled to leave most disk bandwidth to
+//! clients.
 
 use std::collections::BTreeMap;
 
@@ -148,14 +149,22 @@ async fn check(member: &Handle, was_reported: &mut bool) -> Result<(), Error> {
     member.shared.findings.report(revisions, own);
     let mut all = BTreeMap::from([(member.member_id(), (true, own))]);
     all.extend(others.iter().zip(responses).map(|((id, _, votes), hash)| (*id, (*votes, hash))));
-    let verdict = majority_verdict(&all);
+    let mut verdict = majority_verdict(&all);
+    if !verdict.corrupt.is_empty() {
+        tracing::error!(revision = revisions.current, hashes = ?all, corrupt = ?verdict.corrupt, "the members' states differ");
+    }
+    // A check in which too few members responded proves nothing, so it leaves the alarms unchanged.
+    if verdict.hash.is_some() || !verdict.corrupt.is_empty() {
+        let suspects = if verdict.hash.is_none() { std::mem::take(&mut verdict.corrupt) } else { Vec::new() };
+        if let Err(error) = member.maintenance().set_suspects(&suspects).await {
+            tracing::warn!(%error, "failed to update the corruption alarms; the next check retries");
+            verdict.corrupt.extend(suspects);
+        }
+    }
     if verdict.corrupt.is_empty() && !*was_reported {
         return Ok(());
     }
     *was_reported = !verdict.corrupt.is_empty();
-    if *was_reported {
-        tracing::error!(revision = revisions.current, hashes = ?all, corrupt = ?verdict.corrupt, "the members' states differ");
-    }
     join_all(others.iter().map(|(_, url, _)| send_verdict(member, url, revisions, &verdict))).await;
     member.maintenance().accept_verdict(revisions, &verdict);
     Ok(())

@@ -36,7 +36,7 @@ pub async fn expire(member: Handle) -> Result<(), Error> {
             deadlines.extend_all(Instant::now(), leader_seen_at.elapsed(), grace);
         }
         leader_seen_at = Instant::now();
-        if !now.is_self {
+        if !now.is_self || member.maintenance().is_cluster_corrupt() {
             continue;
         }
         let leases = loop {

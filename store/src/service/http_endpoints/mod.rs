@@ -143,10 +143,7 @@ impl Check {
             Self::DataCorruption | Self::NonLearner if needs_ready && !handle.is_ready() => {
                 Err(Outage::NotReady.to_string())
             }
-            Self::DataCorruption => wrong(
-                handle.maintenance().corrupt_members().contains(&handle.member_id()),
-                "alarm activated: CORRUPT",
-            ),
+            Self::DataCorruption => wrong(is_corrupt(handle), "alarm activated: CORRUPT"),
             Self::SerializableRead => read(handle, Read::Local { needs_ready }).await,
             Self::LinearizableRead => read(handle, Read::Linearizable).await,
             Self::NonLearner => {
@@ -157,6 +154,12 @@ impl Check {
         };
         (self.name(), result)
     }
+}
+
+/// Whether a `CORRUPT` alarm affects this member. One for a member that a majority outvoted does not.
+fn is_corrupt(handle: &Handle) -> bool {
+    let maintenance = handle.maintenance();
+    maintenance.is_cluster_corrupt() || maintenance.corrupt_members().contains(&handle.member_id())
 }
 
 /// The read that a health check performs.
@@ -185,8 +188,7 @@ async fn read(handle: &Handle, kind: Read) -> Result<(), String> {
 }
 
 async fn health(handle: &Handle, calls: &Calls, kind: Read, excluded: &[&str]) -> Response<AxumBody> {
-    let is_corrupt = handle.maintenance().corrupt_members().contains(&handle.member_id());
-    let alarms = [("NOSPACE", handle.maintenance().no_space()), ("CORRUPT", is_corrupt)];
+    let alarms = [("NOSPACE", handle.maintenance().no_space()), ("CORRUPT", is_corrupt(handle))];
     let raised = alarms.iter().find(|(name, is_on)| *is_on && !excluded.contains(name));
     let alarm = raised.map_or(Ok(()), |(name, _)| Err(format!("ALARM {name}")));
     let leader = match handle.leadership_now().leader {
