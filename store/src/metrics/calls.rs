@@ -1,10 +1,11 @@
 //! Per-method metrics for client gRPC calls: count, size, duration and status code. They match those of the
 //! Go library that etcd uses, such as `grpc_server_handled_total`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prost_reflect::DescriptorPool;
 use raft::metrics::Histogram;
 use tonic::Code;
@@ -71,6 +72,28 @@ pub struct Calls {
     pub healthy: Counter,
     /// Failed `/health` requests.
     pub unhealthy: Counter,
+    /// The results of `/livez` and `/readyz`, by endpoint and check.
+    pub checks: Mutex<BTreeMap<(&'static str, &'static str), CheckResults>>,
+}
+
+/// The results of one health check.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CheckResults {
+    /// Whether the latest run succeeded.
+    pub is_passing: bool,
+    /// Successful runs.
+    pub successes: u64,
+    /// Failed runs.
+    pub errors: u64,
+}
+
+impl CheckResults {
+    /// Records a run.
+    pub fn record(&mut self, passed: bool) {
+        self.is_passing = passed;
+        self.successes += u64::from(passed);
+        self.errors += u64::from(!passed);
+    }
 }
 
 impl Calls {

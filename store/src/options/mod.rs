@@ -16,7 +16,9 @@ use crate::Error;
 use crate::auth::{jwt, password};
 use crate::backup::directory::Retention;
 use crate::engine::StorageEngine;
-use crate::limits::{FILES_RESERVED, IN_MEMORY_HISTORY_BYTES, IN_MEMORY_QUOTA_BYTES_MIN};
+use crate::limits::{
+    FILES_RESERVED, IN_MEMORY_HISTORY_BYTES, IN_MEMORY_QUOTA_BYTES_MIN, REQUEST_TIMEOUT_BASE,
+};
 pub use tls::{AllowedClients, Tls, TlsFiles};
 pub use tls_versions::{TlsVersion, TlsVersions};
 
@@ -304,6 +306,11 @@ impl Options {
     pub(crate) fn keepalive_interval(&self) -> Option<Duration> {
         let is_enabled = self.keepalive_interval_ms > 0 && self.keepalive_timeout_ms > 0;
         is_enabled.then(|| Duration::from_millis(self.keepalive_interval_ms))
+    }
+
+    /// Returns etcd's request timeout, which allows for a slow disk and two elections.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        REQUEST_TIMEOUT_BASE + 2 * Duration::from_millis(self.election_timeout_ms)
     }
 
     /// Returns the timeout for a ping response.

@@ -89,9 +89,10 @@ impl Services {
     /// Adds the peer services to `routes`.
     pub fn for_peers(&self, routes: Routes) -> Routes {
         let cluster = cluster::ReadOnly(self.peers.clone());
-        routes
+        let routes = routes
             .add_service(pb::cluster_server::ClusterServer::new(cluster))
-            .add_service(MembersServer::new(self.peers.clone()))
+            .add_service(MembersServer::new(self.peers.clone()));
+        Routes::from(http_endpoints::add_for_peers(routes.into_axum_router(), &self.handle))
     }
 
     /// Returns all client-facing routes.

@@ -63,6 +63,8 @@ async fn a_member_reports_its_health() {
     for line in [
         "etcd_server_has_leader 1\n",
         "etcd_server_is_leader 1\n",
+        "etcd_server_healthcheck{name=\"non_learner\",type=\"readyz\"} 1\n",
+        "etcd_server_healthchecks_total{name=\"serializable_read\",status=\"success\",type=\"livez\"} 2\n",
         "etcd_debugging_mvcc_current_revision 1\n",
     ] {
         assert!(metrics.contains(line), "{line} in {metrics}");
@@ -135,4 +137,17 @@ async fn metrics_have_a_listener_of_their_own() {
         "and nothing else"
     );
     server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_peer_port_reports_the_version_and_the_members() {
+    let cluster = Cluster::on_simulated_disk().await;
+    let (member, url) = (cluster.handle("a"), &cluster.options["a"].peer_url);
+    member.ready().await.unwrap();
+    let address = url.trim_start_matches("http://").parse().unwrap();
+    assert!(http_request(address, "GET /version").await.1.contains(r#""etcdserver":"3.6.0""#));
+    let members: Vec<serde_json::Value> =
+        serde_json::from_str(&http_request(address, "GET /members").await.1).unwrap();
+    let own = members.iter().find(|listed| listed["id"] == member.member_id().0).unwrap();
+    assert_eq!((members.len(), own["peerURLs"][0].as_str()), (3, Some(url.as_str())));
 }

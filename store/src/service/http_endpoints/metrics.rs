@@ -34,6 +34,7 @@ pub fn text(handle: &Handle, calls: &Calls, format: Format) -> String {
     durations(handle, &mut page);
     peers(handle, &mut page);
     methods(calls, &mut page);
+    health_checks(calls, &mut page);
     page.end()
 }
 
@@ -202,6 +203,21 @@ fn identity(handle: &Handle, page: &mut Page) {
         ("etcd_cluster_version", "cluster_version", "etcd API version of the cluster", ETCD_CLUSTER_VERSION),
     ] {
         page.family(name, Kind::Gauge, help).value(&[(label, value)], 1.0);
+    }
+}
+
+fn health_checks(calls: &Calls, page: &mut Page) {
+    let checks = calls.checks.lock().clone();
+    let mut latest =
+        page.family("etcd_server_healthcheck", Kind::Gauge, "Whether a health check last passed");
+    for (&(endpoint, name), results) in &checks {
+        latest.value(&[("name", name), ("type", endpoint)], flag(results.is_passing));
+    }
+    let mut runs = page.family("etcd_server_healthchecks_total", Kind::Counter, "Health checks, by result");
+    for (&(endpoint, name), results) in &checks {
+        for (status, count) in [("error", results.errors), ("success", results.successes)] {
+            runs.value(&[("name", name), ("status", status), ("type", endpoint)], count as f64);
+        }
     }
 }
 

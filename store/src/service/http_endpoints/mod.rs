@@ -9,6 +9,8 @@
 //! | `/version` | versions as JSON | always |
 //! | `/metrics` | Prometheus metrics | always |
 //!
+//! The peer port serves only `/version` and `/members`.
+//!
 //! `?verbose` lists the checks, and `?exclude=CHECK` leaves one out.
 //!
 //! On the client port, `/health` and `/readyz` also fail until the member is [ready](Handle::ready), whatever
@@ -32,7 +34,6 @@ use tonic::service::{AxumBody, AxumRouter};
 use tower::service_fn;
 
 use super::ETCD_VERSION;
-use crate::limits::HEALTH_TIMEOUT;
 use crate::member::Handle;
 use crate::metrics::calls::Calls;
 pub use gateway::{add as add_gateway, json_paths};
@@ -64,10 +65,21 @@ pub fn add(router: AxumRouter, handle: &Handle, calls: &Arc<Calls>, port: Port) 
     })
 }
 
+/// Adds the endpoints of the peer port to a router.
+pub fn add_for_peers(router: AxumRouter, handle: &Handle) -> AxumRouter {
+    let endpoints: [(_, fn(&Handle) -> _); 2] = [("/version", |_| version()), ("/members", members)];
+    endpoints.into_iter().fold(router, |router, (path, endpoint)| {
+        let handle = handle.clone();
+        let service = service_fn(move |request: Request<AxumBody>| {
+            let response = refuse_method(request.method()).unwrap_or_else(|| endpoint(&handle));
+            std::future::ready(Ok::<_, Infallible>(response))
+        });
+        router.route_service(path, service)
+    })
+}
+
 async fn serve(handle: &Handle, calls: &Calls, port: Port, request: &Parts) -> Response<AxumBody> {
-    if request.method != Method::GET && request.method != Method::HEAD {
-        let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n".to_owned());
-        refused.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static("GET, HEAD"));
+    if let Some(refused) = refuse_method(&request.method) {
         return refused;
     }
     let query = request.uri.query().unwrap_or_default();
@@ -86,6 +98,9 @@ async fn serve(handle: &Handle, calls: &Calls, port: Port, request: &Parts) -> R
             return not_found();
         }
         let done = join_all(wanted.into_iter().map(|check| check.run(handle, needs_ready))).await;
+        for (name, result) in &done {
+            calls.checks.lock().entry((&root[1..], *name)).or_default().record(result.is_ok());
+        }
         return checks(&done, verbose);
     }
     match path {
@@ -93,11 +108,7 @@ async fn serve(handle: &Handle, calls: &Calls, port: Port, request: &Parts) -> R
             let check = if serializable { Read::Local { needs_ready } } else { Read::Linearizable };
             health(handle, calls, check, &excluded).await
         }
-        "/version" => {
-            let versions =
-                json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION, "storage": ETCD_VERSION });
-            respond(StatusCode::OK, "application/json", versions.to_string())
-        }
+        "/version" => version(),
         _ => {
             let accept =
                 request.headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
@@ -105,6 +116,43 @@ async fn serve(handle: &Handle, calls: &Calls, port: Port, request: &Parts) -> R
             respond(StatusCode::OK, format.content_type(), metrics::text(handle, calls, format))
         }
     }
+}
+
+/// Returns the error response for any method but GET and HEAD.
+fn refuse_method(method: &Method) -> Option<Response<AxumBody>> {
+    (method != Method::GET && method != Method::HEAD).then(|| {
+        let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n".to_owned());
+        refused.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static("GET, HEAD"));
+        refused
+    })
+}
+
+fn version() -> Response<AxumBody> {
+    let versions =
+        json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_VERSION, "storage": ETCD_VERSION });
+    respond(StatusCode::OK, "application/json", versions.to_string())
+}
+
+fn members(handle: &Handle) -> Response<AxumBody> {
+    let members = handle.raft().status().members;
+    let members = members.iter().map(|(id, (member, votes))| {
+        let mut fields = json!({ "id": id.0, "peerURLs": [member.peer_url] });
+        for (name, is_set, value) in [
+            ("isLearner", !votes, json!(true)),
+            ("name", !member.name.is_empty(), json!(member.name)),
+            ("clientURLs", !member.client_urls.is_empty(), json!(member.client_urls)),
+        ] {
+            if is_set {
+                fields[name] = value;
+            }
+        }
+        fields
+    });
+    let body = members.collect::<serde_json::Value>().to_string();
+    let mut response = respond(StatusCode::OK, "application/json", body);
+    let cluster = format!("{:x}", handle.cluster_id()).parse().expect("hex digits are a valid header");
+    response.headers_mut().insert("x-etcd-cluster-id", cluster);
+    response
 }
 
 /// The checks of `/livez`.
@@ -174,17 +222,11 @@ async fn read(handle: &Handle, kind: Read) -> Result<(), String> {
     if kind == (Read::Local { needs_ready: true }) && !handle.is_ready() {
         return Err(Outage::NotReady.to_string());
     }
-    let reading = async {
-        match kind {
-            Read::Linearizable => handle.get("health").await,
-            Read::Local { .. } => handle.maintenance().inspect("health".into()).await,
-        }
+    let result = match kind {
+        Read::Linearizable => handle.get("health").await,
+        Read::Local { .. } => handle.maintenance().inspect("health".into()).await,
     };
-    match tokio::time::timeout(HEALTH_TIMEOUT, reading).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("timed out".to_owned()),
-    }
+    result.map(drop).map_err(|error| error.to_string())
 }
 
 async fn health(handle: &Handle, calls: &Calls, kind: Read, excluded: &[&str]) -> Response<AxumBody> {
@@ -196,7 +238,10 @@ async fn health(handle: &Handle, calls: &Calls, kind: Read, excluded: &[&str]) -
         Some(_) | None => Ok(()),
     };
     let result = match alarm.and(leader) {
-        Ok(()) => read(handle, kind).await.map_err(|reason| format!("RANGE ERROR:{reason}")),
+        Ok(()) => tokio::time::timeout(handle.options().request_timeout(), read(handle, kind))
+            .await
+            .unwrap_or_else(|_| Err("timed out".to_owned()))
+            .map_err(|reason| format!("RANGE ERROR:{reason}")),
         refused => refused,
     };
     let (status, healthy, count) = match result {
