@@ -19,6 +19,11 @@ use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, EncodingKey, Header}
 use key_pair::{JwtKey, Kind, jwt};
 use serde::{Deserialize, Serialize};
 
+use super::es512;
+
+/// The error for settings without any key.
+pub(super) const NO_KEY: &str = "missing key data: pub-key or priv-key is needed";
+
 /// JWT signing configuration.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -31,6 +36,8 @@ pub struct Settings {
     /// The private key (PEM), or the secret of an `HS` algorithm. Without it, a member can verify tokens but
     /// not issue them.
     pub private_pem: Option<String>,
+    /// The secret of an `HS` algorithm, for one that is not text. Takes precedence over `private_pem`.
+    pub secret: Option<Vec<u8>>,
     /// Token lifetime in seconds. The default is 300, as in etcd.
     pub ttl_s: u64,
 }
@@ -38,7 +45,7 @@ pub struct Settings {
 impl Settings {
     /// Creates settings without a separate public key.
     pub fn new(method: &str, private_pem: Option<String>, ttl_s: u64) -> Self {
-        Self { method: method.to_owned(), public_pem: None, private_pem, ttl_s }
+        Self { method: method.to_owned(), public_pem: None, private_pem, secret: None, ttl_s }
     }
 }
 
@@ -67,10 +74,45 @@ struct PresentedClaims {
 
 /// Signs and verifies tokens.
 pub struct Signer {
-    algorithm: Algorithm,
-    encoding_key: Option<EncodingKey>,
-    decoding_key: DecodingKey,
+    keys: Keys,
     ttl_s: u64,
+}
+
+enum Keys {
+    Common { algorithm: Algorithm, encoding_key: Option<EncodingKey>, decoding_key: DecodingKey },
+    Es512(es512::Keys),
+}
+
+impl Keys {
+    fn read(settings: &Settings) -> Result<Self, String> {
+        let Settings { method, public_pem, private_pem, secret, .. } = settings;
+        if method == es512::NAME {
+            return es512::Keys::read(private_pem.as_deref(), public_pem.as_deref()).map(Self::Es512);
+        }
+        let algorithm = Algorithm::from_str(method).map_err(|_| format!("unknown sign-method {method:?}"))?;
+        let private = secret.as_deref().or(private_pem.as_deref().map(str::as_bytes));
+        let pair = private.map(|key| Pair::read(algorithm, key)).transpose()?;
+        let own = public_pem.as_deref().filter(|_| algorithm.family() != AlgorithmFamily::Hmac);
+        let own = own.map(|pem| public(algorithm, pem)).transpose()?;
+        let (encoding_key, derived) = pair.map(|pair| (pair.encoding_key, pair.decoding_key)).unzip();
+        Ok(Self::Common { algorithm, encoding_key, decoding_key: own.or(derived).ok_or(NO_KEY)? })
+    }
+
+    fn sign(&self, claims: &impl Serialize) -> Option<String> {
+        match self {
+            Self::Common { algorithm, encoding_key, .. } => {
+                jwt::sign(&Header::new(*algorithm), claims, encoding_key.as_ref()?).ok()
+            }
+            Self::Es512(keys) => keys.sign(claims),
+        }
+    }
+
+    fn verify(&self, token: &str) -> Option<PresentedClaims> {
+        match self {
+            Self::Common { algorithm, decoding_key, .. } => jwt::verify(token, decoding_key, *algorithm).ok(),
+            Self::Es512(keys) => keys.verify(token),
+        }
+    }
 }
 
 impl Signer {
@@ -80,16 +122,8 @@ impl Signer {
     }
 
     fn read(settings: &Settings) -> Result<Self, String> {
-        let method = &settings.method;
-        let algorithm = Algorithm::from_str(method).map_err(|_| format!("unknown sign-method {method:?}"))?;
-        let encoding_key =
-            settings.private_pem.as_deref().map(|pem| Pair::read(algorithm, pem)).transpose()?;
-        let own = settings.public_pem.as_deref().filter(|_| algorithm.family() != AlgorithmFamily::Hmac);
-        let own = own.map(|pem| public(algorithm, pem)).transpose()?;
-        let (encoding_key, derived) = encoding_key.map(|pair| (pair.encoding_key, pair.decoding_key)).unzip();
-        let decoding_key = own.or(derived).ok_or("missing key data: pub-key or priv-key is needed")?;
-        let signer = Self { algorithm, encoding_key, decoding_key, ttl_s: settings.ttl_s };
-        if signer.encoding_key.is_some() {
+        let signer = Self { keys: Keys::read(settings)?, ttl_s: settings.ttl_s };
+        if settings.private_pem.is_some() || settings.secret.is_some() {
             let probe = signer.sign("probe", 1, 0).ok_or("cannot sign with the private key")?;
             signer.verify(&probe, 0).ok_or("public and private keys don't match")?;
         }
@@ -100,13 +134,12 @@ impl Signer {
     pub fn sign(&self, user: &str, revision: u64, now_s: u64) -> Option<String> {
         let exp = now_s.saturating_add(self.ttl_s);
         let claims = Claims { username: user.to_owned(), revision, exp };
-        jwt::sign(&Header::new(self.algorithm), &claims, self.encoding_key.as_ref()?).ok()
+        self.keys.sign(&claims)
     }
 
     /// Verifies a token and returns its user and auth revision, or `None` if it is invalid or expired.
     pub fn verify(&self, token: &str, now_s: u64) -> Option<(String, u64)> {
-        let PresentedClaims { username, revision, exp, nbf } =
-            jwt::verify(token, &self.decoding_key, self.algorithm).ok()?;
+        let PresentedClaims { username, revision, exp, nbf } = self.keys.verify(token)?;
         let has_passed = |time: f64| time as u64 <= now_s;
         (nbf.is_none_or(has_passed) && !exp.is_some_and(has_passed)).then_some((username, revision as u64))
     }
@@ -114,7 +147,7 @@ impl Signer {
 
 impl std::fmt::Debug for Signer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Signer").field("algorithm", &self.algorithm).finish_non_exhaustive()
+        f.debug_struct("Signer").field("ttl_s", &self.ttl_s).finish_non_exhaustive()
     }
 }
 
@@ -125,15 +158,16 @@ struct Pair {
 }
 
 impl Pair {
-    fn read(algorithm: Algorithm, pem: &str) -> Result<Self, String> {
+    fn read(algorithm: Algorithm, key: &[u8]) -> Result<Self, String> {
         let wrong = |detail: &dyn std::fmt::Display| format!("priv-key: {detail}");
         if algorithm.family() == AlgorithmFamily::Hmac {
             let empty = |_| wrong(&"the secret is empty");
-            let encoding_key = EncodingKey::from_secret(pem.as_bytes()).map_err(empty)?;
-            let decoding_key = DecodingKey::from_secret(pem.as_bytes()).map_err(empty)?;
+            let encoding_key = EncodingKey::from_secret(key).map_err(empty)?;
+            let decoding_key = DecodingKey::from_secret(key).map_err(empty)?;
             return Ok(Self { encoding_key, decoding_key });
         }
-        let JwtKey { kind, private, public } = JwtKey::from_pem(pem).map_err(|error| wrong(&error))?;
+        let JwtKey { kind, private, public } =
+            JwtKey::from_pem(&String::from_utf8_lossy(key)).map_err(|error| wrong(&error))?;
         let (encoding_key, decoding_key) = match (kind, algorithm) {
             (Kind::Rsa, _) if algorithm.family() == AlgorithmFamily::Rsa => {
                 (EncodingKey::from_rsa_der(&private), DecodingKey::from_rsa_der(&public))
@@ -169,7 +203,13 @@ mod tests {
     }
 
     fn settings(method: &str, private: Option<String>, public: Option<String>) -> Settings {
-        Settings { method: method.to_owned(), public_pem: public, private_pem: private, ttl_s: 60 }
+        Settings {
+            method: method.to_owned(),
+            public_pem: public,
+            private_pem: private,
+            secret: None,
+            ttl_s: 60,
+        }
     }
 
     #[test]
@@ -177,6 +217,7 @@ mod tests {
         let pairs = [
             ("ES256", &rcgen::PKCS_ECDSA_P256_SHA256),
             ("ES384", &rcgen::PKCS_ECDSA_P384_SHA384),
+            ("ES512", &rcgen::PKCS_ECDSA_P521_SHA512),
             ("EdDSA", &rcgen::PKCS_ED25519),
             ("RS256", &rcgen::PKCS_RSA_SHA256),
             ("PS512", &rcgen::PKCS_RSA_SHA512),
@@ -251,8 +292,7 @@ mod tests {
         ] {
             claims["username"] = "ann".into();
             claims["revision"] = 7.0.into();
-            let key = signer.encoding_key.as_ref().unwrap();
-            let token = jwt::sign(&Header::new(Algorithm::HS256), &claims, key).unwrap();
+            let token = signer.keys.sign(&claims).unwrap();
             assert_eq!(signer.verify(&token, 100), is_valid.then(|| ("ann".to_owned(), 7)), "{claims}");
         }
     }

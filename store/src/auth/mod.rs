@@ -33,6 +33,7 @@ pub mod caller;
 pub mod change;
 pub mod current;
 pub mod draft;
+mod es512;
 pub mod jwt;
 pub mod key_set;
 pub mod password;

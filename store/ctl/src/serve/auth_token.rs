@@ -27,7 +27,7 @@ pub fn parse(text: &str) -> Result<TokenKind, Error> {
     }
     let read = |name: &str, path: Option<&str>| {
         let read = path.filter(|path| !path.is_empty()).map(|path| {
-            let content = std::fs::read_to_string(Path::new(path));
+            let content = std::fs::read(Path::new(path));
             content.map_err(|error| wrong(format!("{name}: {path}: {error}")))
         });
         read.transpose()
@@ -43,8 +43,13 @@ pub fn parse(text: &str) -> Result<TokenKind, Error> {
                 }
             };
             let method = settings.remove("sign-method").unwrap_or_default();
-            let mut jwt = Settings::new(method, read("priv-key", settings.remove("priv-key"))?, ttl_s);
-            jwt.public_pem = read("pub-key", settings.remove("pub-key"))?;
+            let mut jwt = Settings::new(method, None, ttl_s);
+            match read("priv-key", settings.remove("priv-key"))?.map(String::from_utf8).transpose() {
+                Ok(text) => jwt.private_pem = text,
+                Err(binary) => jwt.secret = Some(binary.into_bytes()),
+            }
+            let public = read("pub-key", settings.remove("pub-key"))?;
+            jwt.public_pem = public.map(|pem| String::from_utf8_lossy(&pem).into_owned());
             TokenKind::Jwt(jwt)
         }
         other => return Err(wrong(format!("{other:?} is neither simple nor jwt"))),
@@ -70,6 +75,10 @@ mod tests {
         assert_eq!(parse(&text).unwrap(), jwt(300));
         assert_eq!(parse(&format!("{text},ttl=10m")).unwrap(), jwt(600));
         assert_eq!(parse(&format!("{text},colour=red")).unwrap(), jwt(300), "as with etcd");
+        std::fs::write(&path, b"\xff\0").unwrap();
+        let TokenKind::Jwt(binary) = parse(&text).unwrap() else { panic!("not a JWT") };
+        store::auth::jwt::Signer::new(&binary).unwrap();
+        assert_eq!(binary.secret.unwrap(), b"\xff\0");
         for wrong in [
             "bolt".to_owned(),
             "jwt,sign-method".to_owned(),
