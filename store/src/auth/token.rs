@@ -132,6 +132,19 @@ impl Deadlines {
         renewable.map(|(id, _)| *id).take(max).collect()
     }
 
+    /// Returns the `count` longest idle tokens, each with its last renewal index, if fewer than `count` more
+    /// tokens fit in `capacity`.
+    pub fn to_evict(&self, capacity: usize, count: usize) -> Vec<(TokenId, u64)> {
+        let tokens = self.tokens.lock();
+        if tokens.len() + count <= capacity {
+            return Vec::new();
+        }
+        let mut idle: Vec<_> = tokens.iter().map(|(id, clock)| (clock.used, clock.renewed, *id)).collect();
+        drop(tokens);
+        idle.sort_unstable();
+        idle.into_iter().take(count).map(|(_, renewed, id)| (id, renewed)).collect()
+    }
+
     /// Returns up to `max` expired tokens, each with its last renewal index. Tokens used since their last
     /// renewal are excluded. Unused tokens expire after `ttl` plus one renewal interval, because a use may be
     /// reported late.
@@ -157,6 +170,16 @@ mod tests {
             assert_eq!(parse(wrong), None, "{wrong}");
         }
         assert_ne!(id(&random).0.as_slice(), random.as_bytes());
+    }
+
+    #[test]
+    fn the_longest_idle_tokens_are_evicted_near_the_limit() {
+        let deadlines = Deadlines::default();
+        let tokens = [(id("used"), 1), (id("oldest"), 2), (id("old"), 3), (id("new"), 4)];
+        deadlines.replace(tokens.into_iter(), Instant::now());
+        deadlines.used(id("used"));
+        assert_eq!(deadlines.to_evict(6, 2), []);
+        assert_eq!(deadlines.to_evict(5, 2), tokens[1..3]);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::auth::authorization::Access;
 use crate::auth::jwt::Signer;
 use crate::auth::password::{Hasher, PasswordHash};
 use crate::auth::{Caller, Change, Credentials, Identity, token};
-use crate::limits::{AUTH_ATTEMPTS, NAME_BYTES_MAX};
+use crate::limits::{AUTH_ATTEMPTS, NAME_BYTES_MAX, TOKENS_MAX, TOKENS_PER_COMMAND_MAX};
 use crate::machine::command::Command;
 
 /// etcd's error message for signing a token without a private key.
@@ -119,6 +119,7 @@ impl<'a> Auth<'a> {
                 let token = signer.sign(name, state.revision, self.member.unix_ms() / 1000);
                 return token.ok_or_else(|| Error::Invalid(VERIFY_ONLY.to_owned()));
             }
+            self.evict_idle_tokens().await?;
             let random = token::random();
             let (user, revision) = (name.to_owned(), state.revision);
             let issue = Command::Auth(Change::TokenIssue { user, revision, token: token::id(&random) });
@@ -131,6 +132,17 @@ impl<'a> Auth<'a> {
             }
         }
         Err(Error::Outage(Outage::Busy))
+    }
+
+    /// Expires the longest idle tokens shortly before the limit, which leaves room for concurrent logins.
+    async fn evict_idle_tokens(self) -> Result<(), Error> {
+        let tokens = self.member.machine().tokens().to_evict(TOKENS_MAX, TOKENS_PER_COMMAND_MAX);
+        if tokens.is_empty() {
+            return Ok(());
+        }
+        let expire =
+            Command::Auth(Change::TokensExpire { term: self.member.leadership_now().term.0, tokens });
+        self.member.acting_for(Caller::Trusted).propose_once(&expire).await.map(drop)
     }
 
     /// Hashes a password. Deliberately slow, so only root may request it.
