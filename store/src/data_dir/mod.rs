@@ -8,6 +8,7 @@
 //! | `state/` | the database with keys, leases and users; in etcd this is `member/snap/db` |
 //! | `others.json` | the peer URLs of the other members, see [`known_peers`] |
 //! | `replica-url`, `creating` | the owner of a replica's data, and an unfinished creation, see [`replica`] |
+//! | `fixtures/client/` | the certificate and key of `--auto-tls`, as in etcd |
 //! | `damaged` | the reason this member must not restart, see [`damage`] |
 //! | `set-aside/` | the data of a damaged member that was replaced, see [`set_aside`] |
 //!

@@ -1,13 +1,13 @@
 //! Certificates and keys for TLS, as text or as files.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use raft::PeerTls;
 use serde::{Deserialize, Serialize};
 
-use crate::Error;
+use crate::{Error, data_dir, private_files};
 
 /// Certificates and keys of one side of a connection, all as PEM.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +85,31 @@ impl Tls {
         let own = key_pair::self_signed("localhost").map_err(|why| Error::Tls { detail: why.to_string() })?;
         let (cert_pem, key_pem) = (own.cert.pem(), own.signing_key.serialize_pem());
         Ok(Self { cert_pem, key_pem, is_insecure: true, ..Self::default() })
+    }
+
+    /// Uses the certificate in `fixtures/client` of a data directory, like etcd's `--auto-tls`. If there is
+    /// none, generates a self-signed one for `hosts`.
+    #[doc(hidden)]
+    pub fn self_signed_in(data_dir: &Path, hosts: Vec<String>) -> Result<Self, Error> {
+        let _lock = data_dir::lock(data_dir)?;
+        let path = data_dir.join("fixtures/client");
+        let (cert, key) = (path.join("cert.pem"), path.join("key.pem"));
+        let generate = || -> Result<(), Box<dyn std::error::Error>> {
+            if cert.try_exists()? {
+                if key.try_exists()? {
+                    return Ok(());
+                }
+                // A crash must not leave this certificate beside the new key.
+                std::fs::remove_file(&cert)?;
+            }
+            let pair = key_pair::generate()?;
+            let signed = rcgen::CertificateParams::new(hosts)?.self_signed(&pair)?;
+            private_files::create_dir(&path)?;
+            durable_file::Options::new().mode(0o600).write(&key, pair.serialize_pem())?;
+            Ok(durable_file::write(&cert, signed.pem())?)
+        };
+        generate().map_err(|error| Error::Tls { detail: format!("{}: {error}", path.display()) })?;
+        Self::from_files(TlsFiles::new(cert, key, None))
     }
 
     /// Reloads the files, falling back to the current values on error.

@@ -400,6 +400,19 @@ impl Flags {
         Ok(())
     }
 
+    /// Replaces the temporary certificate of `--auto-tls` with the one in the data directory. This is apart
+    /// from [`options`](Self::options) because it writes files.
+    pub(super) fn persist_certificate(&self, options: &mut Options) -> Result<(), Error> {
+        if self.auto_tls && options.client_tls.as_ref().is_some_and(|tls| tls.files.is_none()) {
+            let urls = urls::parse("listen-client-urls", &self.listen_client_urls)?;
+            let hosts = urls.iter().filter_map(|url| Some(url.split_once("://")?.1.rsplit_once(':')?.0));
+            let hosts =
+                hosts.filter(|host| !host.is_empty()).map(|host| host.trim_matches(['[', ']']).to_owned());
+            options.client_tls = Some(Tls::self_signed_in(&options.data_dir, hosts.collect())?);
+        }
+        Ok(())
+    }
+
     fn set_certificates(&self, options: &mut Options) -> Result<(), Error> {
         options.peer_tls = tls(
             &self.peer_cert_file,
@@ -725,6 +738,22 @@ mod tests {
             let refused = options(&line.split(' ').collect::<Vec<_>>());
             assert!(matches!(refused, Err(Error::Options { option, .. }) if option == expect), "{line}");
         }
+    }
+
+    #[test]
+    fn the_automatic_certificate_is_kept_in_the_data_directory() {
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = format!("--data-dir={}", scratch.path().display());
+        let line = ["kontiki-store", "--auto-tls", "--listen-client-urls=https://localhost:1", &directory];
+        let flags = <Command as clap::Parser>::try_parse_from(line).unwrap().flags;
+        let start = || {
+            let mut options = flags.options().unwrap();
+            flags.persist_certificate(&mut options).unwrap();
+            options.client_tls.unwrap().cert_pem
+        };
+        let first = start();
+        assert_eq!(start(), first);
+        assert_eq!(std::fs::read_to_string(scratch.path().join("fixtures/client/cert.pem")).unwrap(), first);
     }
 
     #[test]

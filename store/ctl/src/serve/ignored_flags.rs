@@ -71,11 +71,7 @@ const ROWS: &[Row] = &[
     ("client-key-file", NONE, ONE_CERTIFICATE),
     ("peer-client-cert-file", NONE, ONE_CERTIFICATE),
     ("peer-client-key-file", NONE, ONE_CERTIFICATE),
-    (
-        "self-signed-cert-validity",
-        &["1", ""],
-        Ignored("a self-signed certificate is generated at each start"),
-    ),
+    ("self-signed-cert-validity", &["1", ""], Ignored("self-signed certificates do not expire")),
     ("cors", ANY, Refused("cross-origin requests are never allowed")),
     ("host-whitelist", ANY, Refused("host names are not checked")),
     ("enable-pprof", OFF, Ignored("Go profiling is not available")),

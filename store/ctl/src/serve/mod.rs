@@ -26,7 +26,8 @@ pub async fn run(flags: Flags, shutdown: CancellationToken) -> Result<(), Error>
     for warning in flags.ignored.check()?.into_iter().chain(flags.warnings()) {
         tracing::warn!("{warning}");
     }
-    let options = flags.options()?;
+    let mut options = flags.options()?;
+    flags.persist_certificate(&mut options)?;
     for suite in options.tls_versions.unknown_cipher_suites() {
         tracing::warn!(suite, "--cipher-suites: ignoring a weak cipher suite");
     }
