@@ -79,6 +79,7 @@ pub(super) struct Shared {
     /// The server's runtime. A caller's runtime may stop or sit idle while its sessions still exist.
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) stop: CancellationToken,
+    draining: CancellationToken,
 }
 
 /// The arguments for creating a handle.
@@ -128,6 +129,7 @@ impl Handle {
             time_permit: time_record::Permit::default(),
             diffs: Arc::new(Semaphore::new(DIFFS_MAX)),
             runtime: tokio::runtime::Handle::current(),
+            draining: stop.child_token(),
             stop,
         };
         (Self { shared: Arc::new(shared), caller: Caller::Trusted }, renewals)
@@ -162,6 +164,12 @@ impl Handle {
     /// Waits until [`is_stopped`](Self::is_stopped) is true. Cancel-safe.
     pub async fn stopped(&self) {
         self.shared.stop.cancelled().await;
+    }
+
+    /// Returns the token that is canceled when clients must move to another member, at the latest when this
+    /// one stops. Streams end then, while unary calls may still finish.
+    pub(crate) fn draining(&self) -> &CancellationToken {
+        &self.shared.draining
     }
 
     /// Fails further requests, and tells the member's tasks to exit.

@@ -31,6 +31,7 @@ use crate::member::bootstrap::{self, replace_damaged};
 use crate::member::{Dependencies, Handle, Parts, run_blocking};
 use crate::options::{Options, Tls};
 use crate::service::Services;
+use listeners::Drain;
 pub use listeners::Listeners;
 use listeners::certificates::Certificates;
 
@@ -53,6 +54,7 @@ pub struct Server {
     peer_routes: Routes,
     client_routes: Routes,
     tasks: Tasks,
+    drain: Drain,
     /// Keeps other processes out of the data directory for as long as the member runs.
     _lock: Option<std::fs::File>,
     _scratch: Option<Scratch>,
@@ -180,6 +182,7 @@ impl Server {
         let services = Services::new(&handle);
         let peer_routes = services.for_peers(Routes::new(peer_service));
         let client_routes = services.for_clients();
+        let drain = Drain::new(handle.draining().clone());
         listeners::Setup {
             options: &options,
             peers: services.router(peer_routes.clone()),
@@ -189,6 +192,7 @@ impl Server {
             client_certificates,
             peers_stop,
             stop,
+            drain: drain.clone(),
         }
         .listen(&tasks, listeners)?;
         bootstrap::bootstrap_cluster(&handle).await?;
@@ -199,6 +203,7 @@ impl Server {
             peer_routes,
             client_routes,
             tasks,
+            drain,
             _lock: lock,
             _scratch: scratch,
         };
@@ -245,7 +250,13 @@ impl Server {
     /// stopped the member (invariant S7).
     #[boxed]
     pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
-        shutdown.run_until_cancelled(self.tasks.first_exit()).await;
+        if shutdown.run_until_cancelled(self.tasks.first_exit()).await.is_none() {
+            // Raft keeps running meanwhile, so that clients learn the outcome of their writes.
+            let limit = self.handle.options().request_timeout();
+            if tokio::time::timeout(limit, self.drain.run()).await.is_err() {
+                tracing::info!("closing client connections that still have open calls");
+            }
+        }
         self.handle.begin_stop();
         let result = self.tasks.shut_down(None).await.map_err(|failure| match failure {
             Failure::Failed(error) => error,

@@ -169,21 +169,26 @@ pub(super) async fn leader_lost(handle: Handle) -> Result<(), RecvError> {
 
 /// If the client needs a leader, ends `responses` with an error once this member has lost it, so that the
 /// client continues on another member.
+/// The stream also ends when the member begins to shut down.
 pub(super) fn while_leader_exists<T: Send + 'static>(
     handle: &Handle,
     needs_leader: bool,
     responses: BoxStream<'static, Result<T, Status>>,
 ) -> BoxStream<'static, Result<T, Status>> {
-    if !needs_leader {
-        return responses;
-    }
-    let lost = Box::pin(leader_lost(handle.clone()));
-    Box::pin(stream::unfold(Some((responses, lost)), |state| async move {
-        let (mut responses, mut lost) = state?;
+    let (handle, draining) = (handle.clone(), handle.draining().child_token());
+    let end = Box::pin(async move {
         tokio::select! {
             biased;
-            response = responses.next() => Some((response?, Some((responses, lost)))),
-            ended = &mut lost => ended.is_ok().then(|| (Err(error::no_leader()), None)),
+            () = draining.cancelled() => Some(error::status(store_client::Error::Outage(store_client::Outage::Stopped))),
+            lost = leader_lost(handle), if needs_leader => lost.is_ok().then(error::no_leader),
+        }
+    });
+    Box::pin(stream::unfold(Some((responses, end)), |state| async move {
+        let (mut responses, mut end) = state?;
+        tokio::select! {
+            biased;
+            response = responses.next() => Some((response?, Some((responses, end)))),
+            status = &mut end => Some((Err(status?), None)),
         }
     }))
 }

@@ -151,3 +151,29 @@ async fn the_peer_port_reports_the_version_and_the_members() {
     let own = members.iter().find(|listed| listed["id"] == member.member_id().0).unwrap();
     assert_eq!((members.len(), own["peerURLs"][0].as_str()), (3, Some(url.as_str())));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopping_member_ends_streams_and_finishes_calls() {
+    let (server, address) = listen(Options::in_memory()).await;
+    server.handle().ready().await.unwrap();
+    let channel = tonic::transport::Channel::from_shared(format!("http://{address}")).unwrap();
+    let channel = channel.connect().await.unwrap();
+    let (mut watches, mut leases) =
+        (pb::watch_client::WatchClient::new(channel.clone()), pb::lease_client::LeaseClient::new(channel));
+    let mut watch = watches.watch(futures::stream::pending()).await.unwrap().into_inner();
+    let mut renewals = leases.lease_keep_alive(futures::stream::pending()).await.unwrap().into_inner();
+    let (mut put, body) = (TcpStream::connect(address).await.unwrap(), r#"{"key":"aw=="}"#);
+    let head = "POST /v3/kv/put HTTP/1.1\r\nhost: store\r\nexpect: 100-continue\r\ncontent-length";
+    put.write_all(format!("{head}: {}\r\n\r\n", body.len()).as_bytes()).await.unwrap();
+    // The interim response shows that the call has begun.
+    put.read_u8().await.unwrap();
+
+    let stopping = tokio::spawn(server.stop());
+    assert_eq!(watch.message().await.unwrap_err().message(), "etcdserver: server stopped");
+    assert_eq!(renewals.message().await.unwrap_err().message(), "etcdserver: server stopped");
+    put.write_all(body.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    put.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains(OK), "{response}");
+    stopping.await.unwrap().unwrap();
+}

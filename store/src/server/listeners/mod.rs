@@ -26,6 +26,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected;
 
 use crate::Error;
@@ -104,13 +105,38 @@ pub struct Setup<'a> {
     pub peers_stop: CancellationToken,
     /// Closes all non-peer connections.
     pub stop: CancellationToken,
+    /// Closes client connections gracefully, before `stop`.
+    pub drain: Drain,
+}
+
+/// The graceful shutdown of a set of connections.
+#[derive(Clone, Default)]
+pub struct Drain {
+    begun: CancellationToken,
+    connections: TaskTracker,
+}
+
+impl Drain {
+    /// Creates a drain that begins when `begun` is canceled.
+    pub fn new(begun: CancellationToken) -> Self {
+        Self { begun, connections: TaskTracker::new() }
+    }
+
+    /// Rejects new connections, and waits until the others have finished their calls.
+    pub async fn run(&self) {
+        self.begun.cancel();
+        self.connections.close();
+        self.connections.wait().await;
+    }
 }
 
 impl Setup<'_> {
     /// Serves on the given sockets, and binds and serves the remaining configured addresses.
     pub fn listen(self, tasks: &Tasks, listeners: Listeners) -> Result<(), Error> {
         let Self { options, peers, clients, metrics, peer_certificates, client_certificates, .. } = self;
-        let (stop, peers_stop) = (self.stop, self.peers_stop);
+        let (clients_stop, peers_stop) =
+            ((self.stop.clone(), self.drain), (self.peers_stop, Drain::default()));
+        let stop = (self.stop, Drain::default());
         // A connection can be evicted until it has sent a request.
         let limit = |max| Pool::new(Limits { when_full: WhenFull::Refuse, ..Limits::evicting(max) });
         let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
@@ -126,16 +152,23 @@ impl Setup<'_> {
             (peer_plain, peers.clone(), None, peer_pool.clone(), streams_max, peers_stop.clone()),
             (listeners.peer, peers, peer_certificates, peer_pool, streams_max, peers_stop),
             (metrics_plain, metrics.clone(), None, few(), METRICS_STREAMS_MAX, stop.clone()),
-            (metrics_tls, metrics, client_certificates.clone(), few(), METRICS_STREAMS_MAX, stop.clone()),
-            (client_plain, clients.clone(), None, many.clone(), streams_max, stop.clone()),
-            (client_tls, clients, client_certificates, many, streams_max, stop),
+            (metrics_tls, metrics, client_certificates.clone(), few(), METRICS_STREAMS_MAX, stop),
+            (client_plain, clients.clone(), None, many.clone(), streams_max, clients_stop.clone()),
+            (client_tls, clients, client_certificates, many, streams_max, clients_stop),
         ];
         let first_request_max = Duration::from_millis(options.first_request_timeout_ms);
-        for (sockets, router, certificates, pool, streams_max, stop) in kinds {
+        for (sockets, router, certificates, pool, streams_max, (stop, drain)) in kinds {
             for socket in sockets {
                 let listener = Listener::with_pool(to_tokio(socket)?, pool.clone());
                 let (transport, router) = (Transport::new(options, streams_max), router.clone());
-                let port = Port { listener, transport, router, first_request_max, stop: stop.clone() };
+                let port = Port {
+                    listener,
+                    transport,
+                    router,
+                    first_request_max,
+                    stop: stop.clone(),
+                    drain: drain.clone(),
+                };
                 match certificates.clone() {
                     Some(certificates) => tasks.spawn_essential("listener", port.serve(Tls { certificates })),
                     None => tasks.spawn_essential("listener", port.serve(Plain)),
@@ -202,23 +235,28 @@ struct Port {
     /// The timeout for a connection's first request, including the handshake.
     first_request_max: Duration,
     stop: CancellationToken,
+    drain: Drain,
 }
 
 impl Port {
-    /// Serves until stopped. Then drops connections rather than draining them, because watches never finish.
+    /// Serves until stopped. Then drops the connections that remain.
     async fn serve(self, handshake: impl Handshake) -> Result<(), Error> {
-        let Self { listener, transport, router, first_request_max, stop } = self;
+        let Self { listener, transport, router, first_request_max, stop, drain } = self;
         let serve = move |listener::Connection { stream, remote, permit }| {
             let (transport, router, handshake) = (transport.clone(), router.clone(), handshake.clone());
             let deadline = Instant::now() + first_request_max;
+            // With a child token, connections do not contend for the lock inside the shared one.
+            let (draining, open) = (drain.begun.child_token(), drain.connections.token());
             async move {
-                let (stream, peer) = match timeout_at(deadline, handshake.accept(stream)).await {
-                    Ok(Ok(accepted)) => accepted,
-                    Ok(Err(error)) => return log_failed_handshake(remote, &error),
-                    Err(_elapsed) => return,
+                let _open = open;
+                let accepting = draining.run_until_cancelled(timeout_at(deadline, handshake.accept(stream)));
+                let (stream, peer) = match accepting.await {
+                    Some(Ok(Ok(accepted))) => accepted,
+                    Some(Ok(Err(error))) => return log_failed_handshake(remote, &error),
+                    Some(Err(_)) | None => return,
                 };
                 let stream = WriteBuffer::new(Connection::new(stream, permit, deadline));
-                transport.serve(stream, peer, router).await;
+                transport.serve(stream, peer, router, draining).await;
             }
         };
         listener.serve(stop.cancelled(), serve).await;

@@ -5,7 +5,7 @@
 //! address and certificate.
 
 use std::convert::Infallible;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 
 use http::{Request, Response};
@@ -16,6 +16,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Sleep;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
@@ -53,12 +54,25 @@ impl Transport {
         Self { builder }
     }
 
-    /// Serves a connection until it ends.
-    pub async fn serve<S>(self, stream: S, peer: Option<PeerInfo>, router: Router)
-    where
+    /// Serves a connection until it ends. After `draining`, sends GOAWAY and finishes the open calls.
+    pub async fn serve<S>(
+        self,
+        stream: S,
+        peer: Option<PeerInfo>,
+        router: Router,
+        draining: CancellationToken,
+    ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let served = self.builder.serve_connection(TokioIo::new(stream), Calls { router, peer }).await;
+        let mut connection =
+            pin!(self.builder.serve_connection(TokioIo::new(stream), Calls { router, peer }));
+        let served = match draining.run_until_cancelled(connection.as_mut()).await {
+            Some(served) => served,
+            None => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
         if let Err(error) = served {
             tracing::debug!(error, "connection error");
         }

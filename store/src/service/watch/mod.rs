@@ -677,7 +677,7 @@ async fn no_leader(handle: Handle) -> Signal {
 }
 
 async fn stopped(handle: Handle) -> Signal {
-    handle.stopped().await;
+    handle.draining().child_token().cancelled().await;
     Signal::Stopped
 }
 
