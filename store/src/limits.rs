@@ -484,9 +484,6 @@ pub const BACKUP_COPY_BYTES: usize = 1 << 20;
 /// Maximum number of files in a backup. In a large database, each file has at least several megabytes.
 pub const BACKUP_FILES_MAX: usize = 100_000;
 
-/// The part of etcd's request timeout that does not depend on the election timeout.
-pub const REQUEST_TIMEOUT_BASE: Duration = Duration::from_secs(5);
-
 /// How long a TLS handshake waits for the certificate files to be reloaded. A hung disk must not block
 /// clients while the cached certificate and key are valid.
 pub const CERTIFICATE_RELOAD_TIMEOUT: Duration = Duration::from_secs(1);

@@ -16,9 +16,7 @@ use crate::Error;
 use crate::auth::{jwt, password};
 use crate::backup::directory::Retention;
 use crate::engine::StorageEngine;
-use crate::limits::{
-    FILES_RESERVED, IN_MEMORY_HISTORY_BYTES, IN_MEMORY_QUOTA_BYTES_MIN, REQUEST_TIMEOUT_BASE,
-};
+use crate::limits::{FILES_RESERVED, IN_MEMORY_HISTORY_BYTES, IN_MEMORY_QUOTA_BYTES_MIN};
 pub use tls::{AllowedClients, Tls, TlsFiles};
 pub use tls_versions::{TlsVersion, TlsVersions};
 
@@ -310,7 +308,7 @@ impl Options {
 
     /// Returns etcd's request timeout, which allows for a slow disk and two elections.
     pub(crate) fn request_timeout(&self) -> Duration {
-        REQUEST_TIMEOUT_BASE + 2 * Duration::from_millis(self.election_timeout_ms)
+        Duration::from_millis(self.request_timeout_ms())
     }
 
     /// Returns the timeout for a ping response.
