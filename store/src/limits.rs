@@ -237,6 +237,10 @@ pub const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a damaged member's replacement request, which takes several membership changes.
 pub const REPLACE_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Maximum number of replaced members whose data is kept in a data directory. Each copy can be as large as the
+/// store.
+pub const SET_ASIDE_COPIES_MAX: usize = 3;
+
 /// Minimum time between replacements of a damaged member. Each replacement transfers the full state and
 /// permanently records the old member ID, and repeated damage indicates a faulty disk.
 pub const REPLACE_PAUSE: Duration = Duration::from_secs(3600);

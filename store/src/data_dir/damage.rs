@@ -14,8 +14,13 @@ use crate::{Error, engine, mvcc, private_files};
 
 pub(super) const FILE: &str = "damaged";
 
-/// Fails if the directory is marked as damaged.
+/// Fails if the directory is marked as damaged, or if only a part of its data was set aside.
 pub fn check(directory: &Path) -> Result<(), Error> {
+    let refuse =
+        |error: io::Error| Error::Directory { path: directory.to_owned(), detail: error.to_string() };
+    if super::set_aside::is_interrupted(directory).map_err(refuse)? {
+        return Err(Error::Damaged { detail: "moving its data to `set-aside` was interrupted".to_owned() });
+    }
     let path = directory.join(FILE);
     match fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

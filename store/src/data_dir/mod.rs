@@ -10,7 +10,7 @@
 //! | `replica-url`, `creating` | the owner of a replica's data, and an unfinished creation, see [`replica`] |
 //! | `fixtures/client/` | the certificate and key of `--auto-tls`, as in etcd |
 //! | `damaged` | the reason this member must not restart, see [`damage`] |
-//! | `set-aside/` | the data of a damaged member that was replaced, see [`set_aside`] |
+//! | `set-aside/` | the data of members that were replaced, see [`set_aside`] |
 //!
 //! This module only accesses files. It must not depend on networking.
 

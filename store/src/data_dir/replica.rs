@@ -31,11 +31,18 @@ pub enum Content {
 pub fn content(directory: &Path) -> io::Result<Content> {
     let has = |name| directory.join(name).try_exists();
     let (has_log, has_state) = (has_files(&directory.join(RAFT))?, has_files(&directory.join(STATE))?);
-    Ok(if has(CREATING)? {
+    Ok(if set_aside::is_interrupted(directory)? {
+        Content::Remains
+    } else if has(CREATING)? {
         Content::Unused
     } else if has_log || (has_state && has(identity::FILE)?) {
         Content::Member
-    } else if has_state || has(identity::FILE)? || has(known_peers::FILE)? || has(URL)? || has(damage::FILE)?
+    } else if has_state
+        || has(identity::FILE)?
+        || has(known_peers::FILE)?
+        || has(URL)?
+        || has(damage::FILE)?
+        || set_aside::replaced_at(directory).is_some()
     {
         Content::Remains
     } else {
@@ -68,17 +75,17 @@ pub fn owner(directory: &Path) -> io::Result<Option<String>> {
 
 /// Makes room for a new member. Leftover data is [set aside](set_aside).
 pub fn vacate(directory: &Path) -> io::Result<()> {
-    if has_files(&directory.join(RAFT))? || has_files(&directory.join(STATE))? {
+    if set_aside::is_interrupted(directory)?
+        || has_files(&directory.join(RAFT))?
+        || has_files(&directory.join(STATE))?
+    {
         set_aside::move_data(directory)?;
     }
     [identity::FILE, damage::FILE, URL, CREATING].into_iter().try_for_each(|name| remove(directory, name))
 }
 
 fn has_files(directory: &Path) -> io::Result<bool> {
-    match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        entries => Ok(entries?.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == "lost+found"))),
-    }
+    Ok(!set_aside::content(directory)?.is_empty())
 }
 
 fn remove(directory: &Path, name: &str) -> io::Result<()> {

@@ -227,7 +227,7 @@ async fn a_corrupt_member_rejoins_under_a_new_id_if_allowed() {
         it.members = alone;
     });
     let new = begins_anew(&mut cluster, &victim, &options, old).await;
-    assert!(options.data_dir.join("set-aside/raft/log").exists(), "what was damaged can be looked at");
+    assert!(options.data_dir.join("set-aside/1/raft/log").exists(), "what was damaged can be looked at");
 
     // Restart the member with a wiped disk and the flags of an initial member that has since been removed. In
     // the second iteration, it also starts with the removed member's ID, as it would if no peer responded
