@@ -114,6 +114,9 @@ pub enum Error {
 }
 
 impl Error {
+    /// The text of the [`Membership`](Self::Membership) error for a peer URL that is in use. It matches etcd.
+    pub const PEER_URL_EXISTS: &str = "Peer URLs already exists";
+
     /// Whether the command can be retried immediately without the risk of applying it twice.
     pub fn is_retryable(&self) -> bool {
         match self {

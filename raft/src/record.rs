@@ -160,6 +160,24 @@ pub(crate) enum Request<'a> {
     Remove(u64),
     Update(Member),
     TransferLeadership(u64),
+    /// A leader of version 0.1 rejects this request as malformed.
+    Patch(u64, Patch),
+}
+
+/// A change to a part of a member's description.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum Patch {
+    PeerUrl(String),
+    Attributes { name: String, client_urls: Vec<String> },
+}
+
+impl Patch {
+    pub(crate) fn apply(self, member: crate::member::Member) -> crate::member::Member {
+        match self {
+            Self::PeerUrl(peer_url) => crate::member::Member { peer_url, ..member },
+            Self::Attributes { name, client_urls } => crate::member::Member { name, client_urls, ..member },
+        }
+    }
 }
 
 /// The response to [`Request`].

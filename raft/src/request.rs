@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::error::Error;
 use crate::member::{Member, MemberId};
-use crate::record::{self, Failure, LogId, Response};
+use crate::record::{self, Failure, LogId, Patch, Response};
 
 /// A request to the leader.
 #[derive(Clone, Debug)]
@@ -20,6 +20,7 @@ pub(crate) enum Request {
     Remove(MemberId),
     Update(MemberId, Member),
     TransferLeadership(MemberId),
+    Patch(MemberId, Patch),
 }
 
 /// The result of a successful [`Request`].
@@ -67,6 +68,7 @@ impl Request {
                 Self::Update(id, member)
             }
             record::Request::TransferLeadership(to) => Self::TransferLeadership(MemberId(to)),
+            record::Request::Patch(id, patch) => Self::Patch(MemberId(id), patch),
         }
     }
 
@@ -79,6 +81,7 @@ impl Request {
             Self::Remove(id) => record::Request::Remove(id.0),
             Self::Update(id, member) => record::Request::Update(record::Member::of(id.0, member)),
             Self::TransferLeadership(to) => record::Request::TransferLeadership(to.0),
+            Self::Patch(id, patch) => record::Request::Patch(id.0, patch.clone()),
         }
     }
 }

@@ -9,13 +9,15 @@ use async_recursion::async_recursion as boxed;
 use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
+use tonic::Code;
 
 use crate::error::Error;
 use crate::limits;
 use crate::member::{Leadership, Member, MemberId, Proposed, Status};
 use crate::metrics::Metrics;
 use crate::options::Options;
-use crate::request::{Outcome, Request};
+use crate::record::Patch;
+use crate::request::{Outcome, Refusal, Request};
 use crate::routing::Router;
 use crate::routing::read_index::ReadQueue;
 use crate::state_machine::{LogIndex, Term};
@@ -185,9 +187,21 @@ impl Handle {
     }
 
     /// Adds a non-voting member, whose ID must never have been used before. Does nothing if the same member
-    /// already exists.
+    /// already exists. Fails if another member has its peer URL.
     pub async fn add_learner(&self, id: MemberId, member: Member) -> Result<(), Error> {
         self.change(Request::AddLearner(id, member)).await
+    }
+
+    /// Like [`add_learner`](Self::add_learner), but the learner may have the peer URL of the member `old`, which
+    /// the caller removes next. Fails with [`Error::NoLeader`] unless this member is the leader.
+    pub async fn add_replacement(&self, id: MemberId, member: Member, old: MemberId) -> Result<(), Error> {
+        let adding = self.router.group.membership.add_learner(id, member, Some(old));
+        match tokio::time::timeout(self.limits.propose, adding).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(Refusal::NotLeader(_))) => Err(Error::NoLeader),
+            Ok(Err(Refusal::Failed(error))) => Err(error),
+            Err(_) => Err(Error::Unknown { action: "adding a learner", detail: "timed out".into() }),
+        }
     }
 
     /// Promotes a learner to voter once it has caught up. Does nothing if it is already a voter.
@@ -203,6 +217,21 @@ impl Handle {
     /// Updates a member's name and URLs.
     pub async fn update(&self, id: MemberId, member: Member) -> Result<(), Error> {
         self.change(Request::Update(id, member)).await
+    }
+
+    /// Changes a member's peer URL, without undoing a concurrent change of its other fields.
+    pub async fn set_peer_url(&self, id: MemberId, peer_url: String) -> Result<(), Error> {
+        self.patch(id, Patch::PeerUrl(peer_url)).await
+    }
+
+    /// Changes a member's name and client URLs, without undoing a concurrent change of its peer URL.
+    pub async fn set_attributes(
+        &self,
+        id: MemberId,
+        name: String,
+        client_urls: Vec<String>,
+    ) -> Result<(), Error> {
+        self.patch(id, Patch::Attributes { name, client_urls }).await
     }
 
     /// Transfers leadership to a voter and waits until it is the leader.
@@ -226,6 +255,20 @@ impl Handle {
     /// followers reports this for an election timeout, they elect another leader.
     pub fn set_leader_unreachable(&self, is_unreachable: bool) {
         self.is_leader_unreachable.store(is_unreachable, Ordering::Relaxed);
+    }
+
+    #[boxed]
+    async fn patch(&self, id: MemberId, patch: Patch) -> Result<(), Error> {
+        match self.change(Request::Patch(id, patch.clone())).await {
+            // A leader of an earlier version cannot decode the request, and needs the whole description.
+            Err(Error::Unknown { detail, .. }) if detail.starts_with(Code::InvalidArgument.description()) => {
+                self.read_index().await?;
+                let found = self.status().members.remove(&id);
+                let (old, _) = found.ok_or_else(|| Error::Membership(format!("member {id} is not known")))?;
+                self.update(id, patch.apply(old)).await
+            }
+            changed => changed,
+        }
     }
 
     async fn change(&self, request: Request) -> Result<(), Error> {

@@ -60,6 +60,7 @@ fn outcome_lost(request: &Request, detail: String) -> Failed {
         | Request::Promote(_)
         | Request::Remove(_)
         | Request::Update(..)
+        | Request::Patch(..)
         | Request::TransferLeadership(_) => {
             Failed::Final(Error::Unknown { action: "changing the membership", detail })
         }

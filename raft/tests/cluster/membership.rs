@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_raft::{Error, MemberId, Status};
+use kontiki_raft::{Error, Member, MemberId, Status};
 use tokio_util::sync::CancellationToken;
 
 use crate::support::{self, Cluster, Running, command, wait_for};
@@ -28,6 +28,28 @@ async fn members_come_and_go() {
     assert_eq!(cluster.handle(2).status().members.len(), 2);
     let unknown = cluster.handle(2).promote(MemberId(9)).await;
     assert!(matches!(unknown, Err(Error::Membership(_))), "{unknown:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_changes_neither_share_a_peer_url_nor_undo_each_other() {
+    let cluster = Cluster::new(3).await;
+    let leader = cluster.handle(cluster.leader().await);
+    let follower = cluster.handle(leader.status().id.0 % 3 + 1);
+    let at = |port: u16| Member { peer_url: format!("https://127.0.0.1:{port}"), ..Member::default() };
+    let is_taken = |result| matches!(result, Err(Error::Membership(text)) if text == Error::PEER_URL_EXISTS);
+    let (one, other) =
+        tokio::join!(leader.add_learner(MemberId(4), at(1)), follower.add_learner(MemberId(5), at(1)));
+    let id = MemberId(if one.is_ok() { 4 } else { 5 });
+    assert!(one.is_ok() != other.is_ok() && is_taken(one.and(other)));
+    assert!(is_taken(follower.set_peer_url(MemberId(1), at(1).peer_url).await));
+    leader.add_replacement(MemberId(6), at(1), id).await.unwrap();
+
+    tokio::try_join!(
+        follower.set_peer_url(id, at(2).peer_url),
+        follower.set_attributes(id, "d".into(), Vec::new())
+    )
+    .unwrap();
+    assert_eq!(leader.status().members[&id].0, Member { name: "d".into(), ..at(2) });
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -26,7 +26,7 @@ pub enum MembershipError {
     /// Raft rejected the change or failed.
     #[error(transparent)]
     #[doc(hidden)]
-    Raft(#[from] raft::Error),
+    Raft(raft::Error),
     /// No member has this id.
     #[error("member not found")]
     NotFound,
@@ -48,6 +48,15 @@ pub enum MembershipError {
     /// The damaged member was removed before it could be replaced.
     #[error("{0} at {1} is not a member")]
     NoMemberAt(MemberId, String),
+}
+
+impl From<raft::Error> for MembershipError {
+    fn from(error: raft::Error) -> Self {
+        match error {
+            raft::Error::Membership(text) if text == raft::Error::PEER_URL_EXISTS => Self::UrlExists,
+            error => Self::Raft(error),
+        }
+    }
 }
 
 impl MembershipError {
@@ -160,7 +169,7 @@ impl<'a> Members<'a> {
         if member.peer_url != peer_url {
             self.check_new_url(&peer_url)?;
         }
-        Ok(self.member.raft().update(id, Member { peer_url, ..member }).await?)
+        Ok(self.member.raft().set_peer_url(id, peer_url).await?)
     }
 
     /// Promotes a learner to voter.
@@ -199,6 +208,7 @@ impl<'a> Members<'a> {
         self.member.raft().status().members.remove(&id).ok_or(MembershipError::NotFound)
     }
 
+    /// The leader repeats this check atomically with the change, unless it runs an earlier version.
     fn check_new_url(self, url: &str) -> Result<(), MembershipError> {
         let members = self.member.raft().status().members;
         match members.values().any(|(member, _)| member.peer_url == url) {
@@ -304,7 +314,7 @@ async fn replace(handle: &Handle, damaged: MemberId, peer_url: String) -> Result
         (_, Some(new)) => new,
         (Some((member, _)), None) if member.peer_url == peer_url => {
             let (id, member) = new_member(peer_url);
-            handle.raft().add_learner(id, member).await?;
+            handle.raft().add_replacement(id, member, damaged).await?;
             id
         }
         // An operator has removed the damaged member, possibly permanently.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics, ServerState};
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::consensus::{Consensus, next_index};
 use super::leadership::Leadership;
@@ -27,6 +28,8 @@ pub(crate) struct Membership {
     pub(super) leadership: Leadership,
     /// All members that this member has ever communicated with.
     pub(super) incarnations: Incarnations,
+    /// Held from reading the members' descriptions until the change that depends on them is committed.
+    pub(super) editing: Mutex<()>,
 }
 
 impl Membership {
@@ -69,7 +72,14 @@ impl Membership {
         self.incarnations.has_met(id)
     }
 
-    pub(super) async fn add_learner(&self, id: MemberId, member: Member) -> Result<Outcome, Refusal> {
+    /// Adds a learner. It may share its peer URL only with the member that it `replaces`.
+    pub(crate) async fn add_learner(
+        &self,
+        id: MemberId,
+        member: Member,
+        replaces: Option<MemberId>,
+    ) -> Result<Outcome, Refusal> {
+        let _editing = self.begin_edit()?;
         if let Some((known, _)) = self.consensus.members().get(&id) {
             if *known == member {
                 return self.already_changed().await;
@@ -83,6 +93,7 @@ impl Membership {
             let detail = format!("member ID {id} was used before and cannot be reused: choose a new one");
             return Err(Error::Membership(detail).into());
         }
+        self.check_new_url(&member.peer_url, replaces)?;
         let added =
             self.consensus.log_filter.apply(self.consensus.raft.add_learner(id.0, member, false)).await;
         added.map(|_| Outcome::Done).map_err(|error| self.consensus.write_refusal("adding a learner", error))
@@ -125,12 +136,34 @@ impl Membership {
         }
     }
 
-    pub(super) async fn update(&self, id: MemberId, member: Member) -> Result<Outcome, Refusal> {
-        if !self.consensus.members().contains_key(&id) {
+    /// Replaces a member's description with the result of `edit`.
+    pub(super) async fn update(
+        &self,
+        id: MemberId,
+        edit: impl FnOnce(Member) -> Member,
+    ) -> Result<Outcome, Refusal> {
+        let _editing = self.begin_edit()?;
+        let Some((old, _)) = self.consensus.members().remove(&id) else {
             return Err(Error::Membership(format!("member {id} is not known")).into());
+        };
+        let new = edit(old.clone());
+        if new.peer_url != old.peer_url {
+            self.check_new_url(&new.peer_url, None)?;
         }
-        let members = BTreeMap::from([(id.0, member)]);
-        self.change("updating a member", ChangeMembers::SetNodes(members), true).await
+        self.change("updating a member", ChangeMembers::SetNodes(BTreeMap::from([(id.0, new)])), true).await
+    }
+
+    /// Fails with a retryable error while another edit is in progress, as openraft does.
+    fn begin_edit(&self) -> Result<MutexGuard<'_, ()>, Error> {
+        self.editing.try_lock().map_err(|_| Error::Overloaded { what: "membership changes" })
+    }
+
+    fn check_new_url(&self, url: &str, except: Option<MemberId>) -> Result<(), Error> {
+        let members = self.consensus.members();
+        match members.iter().any(|(id, (member, _))| Some(*id) != except && member.peer_url == url) {
+            true => Err(Error::Membership(Error::PEER_URL_EXISTS.to_owned())),
+            false => Ok(()),
+        }
     }
 
     /// Completes a request whose change is already in the log. Commits a no-op entry to ensure that the

@@ -119,6 +119,7 @@ impl Group {
                 consensus: consensus.clone(),
                 leadership: leadership.clone(),
                 incarnations: peers.incarnations().clone(),
+                editing: tokio::sync::Mutex::default(),
             },
             leadership,
             compaction: Compaction { consensus: consensus.clone(), lagging },
@@ -139,10 +140,11 @@ impl Group {
             Request::Propose(command) => self.proposals.propose(command).await,
             // Box the remaining futures so that they do not inflate the size of every proposal's future.
             Request::ReadIndex => Box::pin(self.reads.read_index()).await,
-            Request::AddLearner(id, member) => Box::pin(self.membership.add_learner(id, member)).await,
+            Request::AddLearner(id, member) => Box::pin(self.membership.add_learner(id, member, None)).await,
             Request::Promote(id) => Box::pin(self.membership.promote(id)).await,
             Request::Remove(id) => Box::pin(self.membership.remove(id)).await,
-            Request::Update(id, member) => Box::pin(self.membership.update(id, member)).await,
+            Request::Update(id, member) => Box::pin(self.membership.update(id, |_| member)).await,
+            Request::Patch(id, patch) => Box::pin(self.membership.update(id, |old| patch.apply(old))).await,
             Request::TransferLeadership(to) => Box::pin(self.leadership.transfer(to)).await,
         }
     }

@@ -81,13 +81,10 @@ pub async fn publish_attributes(member: Handle) -> Result<(), Error> {
             }
             let announced = async {
                 // Start with a linearizable read, which waits until the initial membership is committed.
-                // Before that, the leader rejects membership changes and openraft logs an error. The read
-                // also picks up a peer URL change made while this member was down.
+                // Before that, the leader rejects membership changes and openraft logs an error.
                 member.raft().read_index().await?;
-                match known() {
-                    Some(now) => member.raft().update(id, wanted(&now)).await,
-                    None => Ok(()),
-                }
+                let Member { name, client_urls, .. } = wanted(&before);
+                member.raft().set_attributes(id, name, client_urls).await
             };
             match announced.await {
                 Ok(()) => continue,
