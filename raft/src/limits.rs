@@ -206,6 +206,10 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(25);
 /// immediately.
 pub(crate) const PROMOTE_CATCH_UP_MAX: Duration = Duration::from_secs(3);
 
+/// How long a voter must have been responsive again before the removal of another voter may rely on it. The
+/// value is etcd's `HealthInterval`.
+pub(crate) const STABLE_CONTACT_MIN: Duration = Duration::from_secs(5);
+
 /// How long a group may stay in a joint configuration before the leader completes the membership change.
 pub(crate) const CHANGE_STEP_MAX: Duration = Duration::from_secs(5);
 

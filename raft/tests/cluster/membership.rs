@@ -53,6 +53,25 @@ async fn concurrent_changes_neither_share_a_peer_url_nor_undo_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_removal_relies_only_on_voters_that_have_been_responsive_for_a_while() {
+    let mut cluster = Cluster::new(3).await;
+    let id = cluster.leader().await;
+    let (leader, flapping, healthy) = (cluster.handle(id), id % 3 + 1, MemberId((id + 1) % 3 + 1));
+    cluster.kill(flapping).await;
+    wait_for("the leader to miss it", || !leader.status().responsive.contains(&MemberId(flapping))).await;
+    let term = leader.status().term;
+    let refused = leader.remove(MemberId(id)).await;
+    assert!(matches!(refused, Err(Error::Unhealthy)), "{refused:?}");
+    assert_eq!(leader.status().term, term, "a refused removal causes no election");
+
+    let restarted = tokio::time::Instant::now();
+    cluster.start(flapping).await;
+    wait_for("its return", || leader.status().responsive.contains(&MemberId(flapping))).await;
+    leader.remove(healthy).await.unwrap();
+    assert!(restarted.elapsed() > Duration::from_secs(4));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_can_move() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;

@@ -120,6 +120,11 @@ impl Leadership {
             if leads {
                 self.contact.elected(metrics.current_term);
             }
+            // A new leader has not heard from all members yet.
+            if leads && !self.contact.had_contact_within(self.consensus.silence_max) {
+                let voters = metrics.membership_config.membership().voter_ids();
+                self.contact.record_silent(voters.filter(|id| !self.consensus.is_responsive(&metrics, *id)));
+            }
             // A new leader may be partitioned before any follower has responded. It then has no quorum
             // acknowledgment, so the time since its election is used instead.
             let acked = metrics.last_quorum_acked.as_ref().filter(|_| leads);

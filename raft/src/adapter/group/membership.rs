@@ -10,6 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::{ChangeMembers, RaftMetrics, ServerState};
 use tokio::sync::{Mutex, MutexGuard};
+use tokio::time::timeout;
 
 use super::consensus::{Consensus, next_index};
 use super::leadership::Leadership;
@@ -115,6 +116,9 @@ impl Membership {
             let detail = "re-configuration failed due to not enough started members";
             return Err(Error::Membership(detail.to_owned()).into());
         }
+        if self.voters().contains(&id.0) {
+            self.wait_dispensable(id).await?;
+        }
         if id == self.consensus.id
             && let Some(successor) = self.leadership.successor()
         {
@@ -126,10 +130,7 @@ impl Membership {
         let ids = BTreeSet::from([id.0]);
         match self.consensus.members().get(&id) {
             None => self.already_changed().await,
-            Some((_, true)) => {
-                self.wait_dispensable(id).await?;
-                self.change("removing a voter", ChangeMembers::RemoveVoters(ids), false).await
-            }
+            Some((_, true)) => self.change("removing a voter", ChangeMembers::RemoveVoters(ids), false).await,
             Some((_, false)) => {
                 self.change("removing a learner", ChangeMembers::RemoveNodes(ids), false).await
             }
@@ -199,12 +200,26 @@ impl Membership {
         others.retain(|other| *other != id.0);
         let dispensable = |metrics: &RaftMetrics<Types>| self.has_quorum(metrics, &others);
         // Wait, because a newly elected leader has not heard from all members yet.
-        match tokio::time::timeout(self.consensus.silence_max, self.consensus.wait_for_metrics(dispensable))
-            .await
-        {
-            Ok(reached) => Ok(reached?),
-            Err(_) => Err(Error::Unhealthy.into()),
-        }
+        let waited = timeout(self.consensus.silence_max, self.consensus.wait_for_metrics(dispensable)).await;
+        waited.map_err(|_| Error::Unhealthy)??;
+        // A voter that has just returned may fail again. As in etcd, that does not delay the removal of a
+        // member that is down, which no quorum includes.
+        let stable = |metrics: &RaftMetrics<Types>| {
+            let is_stable = |other: &&u64| {
+                self.consensus.is_responsive(metrics, **other)
+                    && !self.leadership.contact().was_silent(**other)
+            };
+            match self.consensus.is_responsive(metrics, id.0) {
+                true => others.iter().filter(is_stable).count() * 2 > others.len(),
+                false => dispensable(metrics),
+            }
+        };
+        let waited = timeout(
+            limits::STABLE_CONTACT_MIN + self.consensus.silence_max,
+            self.consensus.wait_for_metrics(stable),
+        )
+        .await;
+        Ok(waited.map_err(|_| Error::Unhealthy)??)
     }
 
     fn voters(&self) -> Vec<u64> {

@@ -4,11 +4,15 @@
 //! openraft reports the last known leader until a new one is elected, even if that leader is unreachable.
 //! Clients need to know that there is no leader so that they can move their watches to another member.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+use crate::limits::STABLE_CONTACT_MIN;
 
 pub(in crate::adapter) struct QuorumContact {
     start: Instant,
@@ -17,6 +21,8 @@ pub(in crate::adapter) struct QuorumContact {
     /// The last term in which this member was the leader.
     led_term: AtomicU64,
     in_contact: watch::Sender<bool>,
+    /// When this member, as the leader, last found each voter unresponsive.
+    silent_at: Mutex<BTreeMap<u64, Instant>>,
 }
 
 impl QuorumContact {
@@ -26,6 +32,7 @@ impl QuorumContact {
             last_contact_ms: AtomicU64::new(0),
             led_term: AtomicU64::new(0),
             in_contact: watch::Sender::new(true),
+            silent_at: Mutex::default(),
         }
     }
 
@@ -46,6 +53,18 @@ impl QuorumContact {
     pub(in crate::adapter) fn had_contact_within(&self, time: Duration) -> bool {
         let silence_ms = self.now_ms().saturating_sub(self.last_contact_ms.load(Ordering::Relaxed));
         u128::from(silence_ms) < time.as_millis()
+    }
+
+    /// Records the voters that are unresponsive now.
+    pub(super) fn record_silent(&self, voters: impl Iterator<Item = u64>) {
+        let mut silent_at = self.silent_at.lock();
+        silent_at.retain(|_, at| at.elapsed() < STABLE_CONTACT_MIN);
+        silent_at.extend(voters.map(|id| (id, Instant::now())));
+    }
+
+    /// Whether a voter was unresponsive within [`STABLE_CONTACT_MIN`].
+    pub(super) fn was_silent(&self, id: u64) -> bool {
+        self.silent_at.lock().get(&id).is_some_and(|at| at.elapsed() < STABLE_CONTACT_MIN)
     }
 
     fn now_ms(&self) -> u64 {
