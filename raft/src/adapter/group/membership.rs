@@ -178,19 +178,24 @@ impl Membership {
     async fn wait_caught_up(&self, id: MemberId) -> Result<(), Refusal> {
         let mut voters = self.voters();
         voters.push(id.0);
-        let caught_up = |metrics: &RaftMetrics<Types>| {
-            let Some(replication) = &metrics.replication else { return true };
-            let next = metrics.last_log_index.map_or(0, |index| index + 1);
-            let matched = replication.get(&id.0).map_or(0, next_index);
-            let is_near = matched > 0 && next.saturating_sub(matched) <= limits::PROMOTE_LAG_MAX;
-            is_near && self.consensus.is_responsive(metrics, id.0) && self.has_quorum(metrics, &voters)
+        let rounds = async {
+            loop {
+                let target = log_end(&self.consensus.metrics.borrow_watched());
+                let caught_up = |metrics: &RaftMetrics<Types>| {
+                    let Some(replication) = &metrics.replication else { return true };
+                    let matched = replication.get(&id.0).map_or(0, next_index);
+                    is_caught_up(matched, target, log_end(metrics))
+                        && self.consensus.is_responsive(metrics, id.0)
+                        && self.has_quorum(metrics, &voters)
+                };
+                let round = timeout(self.consensus.silence_max, self.consensus.wait_for_metrics(caught_up));
+                if let Ok(reached) = round.await {
+                    return reached;
+                }
+            }
         };
-        match tokio::time::timeout(limits::PROMOTE_CATCH_UP_MAX, self.consensus.wait_for_metrics(caught_up))
-            .await
-        {
-            Ok(reached) => Ok(reached?),
-            Err(_) => Err(Error::Membership(LEARNER_BEHIND.to_owned()).into()),
-        }
+        let waited = timeout(limits::PROMOTE_CATCH_UP_MAX, rounds).await;
+        Ok(waited.map_err(|_| Error::Membership(LEARNER_BEHIND.to_owned()))??)
     }
 
     /// Fails unless a quorum of the voters other than `id` is responsive. Otherwise, after removing `id`, the
@@ -264,6 +269,31 @@ impl Membership {
         match self.change("completing a membership change", second, false).await {
             Ok(_) => tracing::info!("completed a membership change started by a previous leader"),
             Err(refusal) => tracing::debug!(?refusal, "could not complete the pending membership change yet"),
+        }
+    }
+}
+
+fn log_end(metrics: &RaftMetrics<Types>) -> u64 {
+    metrics.last_log_index.map_or(0, |index| index + 1)
+}
+
+/// Whether a learner with `matched` entries is near the `end` of the log, or has reached `target`, which was
+/// the end at most an election timeout ago (Raft thesis, section 4.2.1). Under sustained writes, a distant
+/// learner achieves only the latter.
+fn is_caught_up(matched: u64, target: u64, end: u64) -> bool {
+    matched > 0 && (matched >= target || end.saturating_sub(matched) <= limits::PROMOTE_LAG_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_learner_that_keeps_pace_is_caught_up() {
+        for (matched, target, end, expected) in
+            [(0, 1, 1, false), (900, 1000, 1000, true), (999, 1000, 5000, false), (1000, 1000, 5000, true)]
+        {
+            assert_eq!(is_caught_up(matched, target, end), expected, "{matched}, {target}, {end}");
         }
     }
 }
