@@ -28,7 +28,7 @@ pub(super) async fn follow(
 ) {
     let publisher = Publisher(leadership);
     let mut changes = group.leadership.changes();
-    let (mut last_leader, mut before) = (None, Leadership::default());
+    let mut before = Leadership::default();
     loop {
         let members = group.consensus.members();
         for (id, (member, _)) in &members {
@@ -39,7 +39,7 @@ pub(super) async fn follow(
             metrics.retain(|id| members.contains_key(&id));
         }
         let now = group.leadership.now();
-        if now.leader.is_some() && last_leader.replace(now.leader) != Some(now.leader) {
+        if is_new_leader(before, now) {
             metrics.leader_changed();
         }
         log_change(before, now, &members, group.consensus.id);
@@ -53,6 +53,11 @@ pub(super) async fn follow(
             return;
         }
     }
+}
+
+/// Whether a leader was elected or has returned. As in etcd, it may be the previous leader.
+fn is_new_leader(before: Leadership, now: Leadership) -> bool {
+    now.leader.is_some() && (now.leader, now.term) != (before.leader, before.term)
 }
 
 /// A leadership change from one member's point of view.
@@ -122,6 +127,15 @@ mod tests {
 
     const ONE: MemberId = MemberId(1);
     const TWO: MemberId = MemberId(2);
+
+    #[test]
+    fn a_leader_that_returns_or_is_reelected_is_counted() {
+        let views =
+            [(Some(ONE), 1), (Some(ONE), 1), (None, 1), (Some(ONE), 1), (Some(ONE), 2), (Some(TWO), 3)]
+                .map(|(leader, term)| Leadership { leader, term: Term(term), is_self: false });
+        let counted = [0, 1, 2, 3, 4].map(|at| is_new_leader(views[at], views[at + 1]));
+        assert_eq!(counted, [false, false, true, true, true]);
+    }
 
     #[test]
     fn each_change_of_the_leadership_is_logged_once() {
