@@ -231,7 +231,10 @@ pub const SPACE_NEAR_FACTOR: u64 = 3;
 /// HTTP/2 flow control window for connections and streams.
 pub const HTTP2_WINDOW_BYTES: u32 = 1 << 20;
 
-/// Timeout for each request that a joining member sends to a peer.
+/// How long a joining member waits for a peer's member list, which may need an election. The value is etcd's.
+pub const JOIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout for connecting to a peer, and for requests that are repeated periodically.
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for a damaged member's replacement request, which takes several membership changes.

@@ -6,7 +6,7 @@ use proto::store::members_client::MembersClient;
 use raft::Dial;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Error, Identity};
 
-use crate::limits::JOIN_TIMEOUT;
+use crate::limits::{JOIN_REQUEST_TIMEOUT, JOIN_TIMEOUT};
 use crate::options::Options;
 
 /// Creates peer connections that use this member's certificate.
@@ -31,7 +31,7 @@ impl Peers<'_> {
 
     fn endpoint(self, url: &str) -> Result<Endpoint, Error> {
         let endpoint = Endpoint::from_shared(url.to_owned())?;
-        let endpoint = endpoint.connect_timeout(JOIN_TIMEOUT).timeout(JOIN_TIMEOUT);
+        let endpoint = endpoint.connect_timeout(JOIN_TIMEOUT).timeout(JOIN_REQUEST_TIMEOUT);
         let Some(tls) = &self.options.peer_tls else { return Ok(endpoint) };
         let tls = tls.newest();
         let config = ClientTlsConfig::new().identity(Identity::from_pem(&tls.cert_pem, &tls.key_pem));

@@ -13,12 +13,14 @@
 pub mod replace_damaged;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
 use futures::future::join_all;
 use proto::etcd::etcdserverpb::{self as pb, cluster_client::ClusterClient};
 use raft::{Dial, Member, MemberId, Node, PeerTls};
+use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -28,7 +30,7 @@ use crate::Error;
 use crate::data_dir::{self, Identity, identity, set_aside};
 use crate::limits::{
     CHECKPOINT_QUOTA_DIVISOR, CLUSTER_PROBE_TIMEOUT, ENGINE_RESERVE_BYTES, IN_MEMORY_LOG_BYTES_MAX,
-    JOIN_ATTEMPTS, JOIN_TIMEOUT, LEADER_WAIT_MARGIN_MS, RECORD_BYTES_MAX,
+    JOIN_ATTEMPTS, JOIN_REQUEST_TIMEOUT, JOIN_TIMEOUT, LEADER_WAIT_MARGIN_MS, RECORD_BYTES_MAX,
 };
 use crate::machine::Machine;
 use crate::options::{ClusterState, Options};
@@ -114,7 +116,7 @@ async fn join(peers: Peers<'_>) -> Result<Identity, Error> {
     let mut last = "no other member is configured".to_owned();
     for _ in 0..JOIN_ATTEMPTS {
         for url in peers.options.members.values().filter(|url| *url != own_url) {
-            match timeout(JOIN_TIMEOUT, fetch_identity(peers, url)).await {
+            match timeout(JOIN_REQUEST_TIMEOUT, fetch_identity(peers, url)).await {
                 Ok(Ok(Some(identity))) => return Ok(identity),
                 Ok(Ok(None)) => last = format!("{url} has no member with peer URL {own_url}; add it first"),
                 Ok(Err(detail)) => last = format!("{url}: {detail}"),
@@ -216,7 +218,31 @@ fn registered_identity(options: &Options, views: &[View<'_>]) -> Option<Identity
 /// Queries a quorum for the ID registered for this member's peer URL.
 async fn fetch_identity(peers: Peers<'_>, url: &str) -> Result<Option<Identity>, String> {
     let (cluster_id, members) = list_members(peers, url, true).await?;
-    Ok(own_entry(peers.options, &members).map(|member| Identity { id: MemberId(member.id), cluster_id }))
+    let own = match own_entry(peers.options, &members) {
+        None => resolved_entry(&peers.options.peer_url, &members).await,
+        found => found,
+    };
+    Ok(own.map(|member| Identity { id: MemberId(member.id), cluster_id }))
+}
+
+/// Returns the unstarted member whose peer URL is another spelling of `own_url`, such as its IP address.
+async fn resolved_entry<'a>(own_url: &str, members: &'a [pb::Member]) -> Option<&'a pb::Member> {
+    let (scheme, own) = own_url.split_once("://")?;
+    for member in members {
+        let url = member.peer_ur_ls.concat();
+        let Some((other_scheme, other)) = url.split_once("://") else { continue };
+        if member.name.is_empty() && other_scheme == scheme {
+            let (ours, theirs) = (resolve(own).await, resolve(other).await);
+            if ours.iter().any(|address| theirs.contains(address)) {
+                return Some(member);
+            }
+        }
+    }
+    None
+}
+
+async fn resolve(authority: &str) -> Vec<SocketAddr> {
+    lookup_host(authority).await.map(Iterator::collect).unwrap_or_default()
 }
 
 /// Returns the member that has this member's peer URL.
@@ -337,6 +363,24 @@ pub async fn bootstrap_cluster(member: &Handle) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_joining_member_is_found_by_the_address_of_its_peer_url() {
+        for (name, url, expected) in [
+            ("", "http://127.0.0.1:1", true),
+            ("", "http://127.0.0.1:2", false),
+            ("", "https://127.0.0.1:1", false),
+            ("started", "http://127.0.0.1:1", false),
+        ] {
+            let members =
+                [pb::Member { name: name.into(), peer_ur_ls: vec![url.into()], ..Default::default() }];
+            assert_eq!(
+                resolved_entry("http://localhost:1", &members).await.is_some(),
+                expected,
+                "{name} {url}"
+            );
+        }
+    }
 
     #[test]
     fn initial_members_derive_consistent_ids() {
