@@ -56,7 +56,14 @@ pub async fn run(flags: Flags, shutdown: CancellationToken) -> Result<(), Error>
             }
         }
     };
-    tokio::join!(server.run(shutdown), announce).0
+    match tokio::join!(server.run(shutdown), announce).0 {
+        // Succeed as etcd does, or `Restart=on-failure` would restart the member forever.
+        Err(removed @ Error::Removed) => {
+            tracing::warn!("{removed}");
+            Ok(())
+        }
+        ended => ended,
+    }
 }
 
 fn notify_ready() {
