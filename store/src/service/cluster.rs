@@ -26,9 +26,19 @@ fn peer_url(mut urls: Vec<String>) -> Result<String, Status> {
 }
 
 impl Api {
+    /// Lists the members with the roles that were requested for them. As in etcd, a member that was added as a
+    /// voter is reported as one, although it votes only once it has caught up.
     fn members(&self) -> Vec<pb::Member> {
+        self.members_with_voters(&self.handle.members().requested_promotions())
+    }
+
+    /// Lists the members, and reports those in `pending` as voters too.
+    fn members_with_voters(&self, pending: &[MemberId]) -> Vec<pb::Member> {
         let members = self.handle.raft().status().members;
-        members.iter().map(|(id, (member, voter))| member_response(*id, member, *voter)).collect()
+        members
+            .iter()
+            .map(|(id, (member, votes))| member_response(*id, member, *votes || pending.contains(id)))
+            .collect()
     }
 
     /// Lists the members after a change that the leader has committed, but this member may not have received.
@@ -40,14 +50,14 @@ impl Api {
         self.members()
     }
 
-    async fn list_members(&self, linearizable: bool) -> GrpcResult<pb::MemberListResponse> {
+    async fn prepare_list(&self, linearizable: bool) -> Result<(), Status> {
         if linearizable {
             // Clients connect to the URLs in this list, so wait until this member's own client URLs have been
             // published.
             self.handle.members().announced().await;
             self.handle.read_index().await.map_err(error::status)?;
         }
-        Ok(Response::new(pb::MemberListResponse { header: self.header_now(), members: self.members() }))
+        Ok(())
     }
 }
 
@@ -60,7 +70,7 @@ impl pb::cluster_server::Cluster for Api {
         let (id, member) = added.map_err(error::membership)?;
         Ok(Response::new(pb::MemberAddResponse {
             header: self.header_now(),
-            member: Some(member_response(id, &member, false)),
+            member: Some(member_response(id, &member, !is_learner)),
             members: self.members_after_change().await,
         }))
     }
@@ -97,7 +107,8 @@ impl pb::cluster_server::Cluster for Api {
         let linearizable = request.get_ref().linearizable;
         let needs = if linearizable { Needs::Latest } else { Needs::ReadyVoter };
         self.authorize_with(&request, Allow::AnyUser, needs).await?;
-        self.list_members(linearizable).await
+        self.prepare_list(linearizable).await?;
+        Ok(Response::new(pb::MemberListResponse { header: self.header_now(), members: self.members() }))
     }
 
     async fn member_promote(
@@ -128,7 +139,10 @@ impl pb::cluster_server::Cluster for ReadOnly {
             return Err(error::learner());
         }
         // Do not wait until this member is ready: peers ask before the first election, and during recovery.
-        self.0.list_members(request.get_ref().linearizable).await
+        self.0.prepare_list(request.get_ref().linearizable).await?;
+        // Peers need to know which members vote now.
+        let members = self.0.members_with_voters(&[]);
+        Ok(Response::new(pb::MemberListResponse { header: self.0.header_now(), members }))
     }
 
     async fn member_add(&self, _: Request<pb::MemberAddRequest>) -> GrpcResult<pb::MemberAddResponse> {

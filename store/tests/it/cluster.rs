@@ -493,10 +493,11 @@ async fn a_snapshot_needs_the_data_but_no_quorum() {
     let ((_unserved, peer_url), (client, client_url)) = (bind(), bind());
     let mut members =
         pb::cluster_client::ClusterClient::connect(cluster.client_urls[0].clone()).await.unwrap();
-    members
-        .member_add(pb::MemberAddRequest { peer_ur_ls: vec![peer_url.clone()], is_learner: false })
-        .await
-        .unwrap();
+    let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url.clone()], is_learner: false };
+    let added = members.member_add(request).await.unwrap().into_inner();
+    // The etcd API reports the requested role, and the library the current one.
+    assert!(!added.member.iter().chain(&added.members).any(|member| member.is_learner), "{added:?}");
+    assert!(cluster.handle("a").members().list().await.unwrap().iter().any(|member| !member.is_voter));
     let backups = scratch.path().join("backups");
     let options = cluster.joining(peer_url).configure(|it| {
         it.backup_dir = Some(backups.clone());

@@ -175,7 +175,13 @@ impl Members {
     async fn members(&self) -> Result<Vec<pb::Member>, Status> {
         let request = pb::MemberListRequest { linearizable: true };
         let listed = ClusterClient::new(self.store.clone()).member_list(request).await.map_err(of_store)?;
-        Ok(listed.into_inner().members)
+        let mut members = listed.into_inner().members;
+        // The etcd API reports the requested role, but a new server votes only once it has caught up.
+        let known = self.member.raft().status().members;
+        for member in &mut members {
+            member.is_learner = !known.iter().any(|(id, (_, votes))| id.0 == member.id && *votes);
+        }
+        Ok(members)
     }
 
     /// Whether the peer listener is on loopback, as with `kontiki up`.
