@@ -59,7 +59,7 @@ impl Scene {
         .await;
         cluster.handle("a").members().add(peer_url.clone(), is_learner).await.unwrap();
         let (peer, client) = (bind().0, bind().0);
-        let options = cluster.joining(peer_url).configure(|it| {
+        let options = cheap(cluster.joining(peer_url)).configure(|it| {
             it.listen_peer = vec![peer.local_addr().unwrap()];
             it.listen_client = vec![client.local_addr().unwrap()];
             it.listen_metrics = vec![bind().0.local_addr().unwrap()];
