@@ -55,7 +55,7 @@ impl PeerHandler for Inbound {
             .is_ok_and(|ballot: record::Ballot| ballot.last.is_some_and(|last| last.index > 0))
     }
 
-    fn append(&self, from: MemberId, frames: Frames) -> Frames {
+    fn append(&self, from: MemberId, without_quorum: bool, frames: Frames) -> Frames {
         let group = Arc::clone(&self.group);
         let raft = &self.group.consensus.raft;
         // Close streams when the group stops. An idle stream would otherwise block server shutdown.
@@ -66,7 +66,10 @@ impl PeerHandler for Inbound {
                     return Err(Status::unavailable("this member's disk is stalled"));
                 }
                 let record = codec::decode(&frame).map_err(malformed)?;
-                group.leadership.contact().record_leader_contact();
+                match without_quorum {
+                    true => group.leadership.contact().record_leader_without_quorum(),
+                    false => group.leadership.contact().record_leader_contact(),
+                }
                 convert::append(record, &frame).map_err(malformed)
             });
             // An invalid message closes the stream, and the peer opens a new one.

@@ -23,6 +23,9 @@ use crate::metrics::PeerMetrics;
 /// Request metadata that asks an append stream to omit each response that equals the previous one.
 pub(crate) const OMIT_REPEATS: &str = "kontiki-omit-repeats";
 
+/// Request metadata that marks the heartbeats of a leader that has lost its quorum.
+pub(crate) const WITHOUT_QUORUM: &str = "kontiki-without-quorum";
+
 /// A stream of append responses to a peer.
 pub(crate) type AppendResponses = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
 
@@ -46,7 +49,7 @@ pub(crate) trait PeerHandler: Send + Sync + 'static {
     /// Whether the candidate that sent this vote request has entries from an elected leader.
     fn has_followed_leader(&self, ballot: &Bytes) -> bool;
     /// Handles a stream of AppendEntries requests and responds in order.
-    fn append(&self, from: MemberId, frames: Frames) -> Frames;
+    fn append(&self, from: MemberId, without_quorum: bool, frames: Frames) -> Frames;
     /// Handles a RequestVote request.
     async fn vote(&self, frame: Bytes) -> Result<Bytes, Status>;
     /// Handles a pre-vote request, which checks whether the candidate would get a vote.
@@ -173,6 +176,7 @@ impl Peer for Service {
     ) -> Result<Response<Self::AppendStream>, Status> {
         let (from, peer_metrics) = self.admit(&request)?;
         let omits_repeats = request.metadata().contains_key(OMIT_REPEATS);
+        let without_quorum = request.metadata().contains_key(WITHOUT_QUORUM);
         let (sender, receiver) = (peer_metrics.clone(), peer_metrics);
         let payload = move |frame: Frame| {
             sender.received(frame.payload.len());
@@ -187,7 +191,7 @@ impl Peer for Service {
             receiver.sent(payload.len());
             Frame { payload }
         };
-        let responses = self.handler.append(from, frames);
+        let responses = self.handler.append(from, without_quorum, frames);
         let responses = if omits_repeats { without_repeats(responses) } else { responses };
         let responses: AppendResponses = responses.map(move |response| response.map(&frame)).boxed();
         Ok(self.with_incarnation(Response::new(responses)))

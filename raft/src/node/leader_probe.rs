@@ -1,5 +1,5 @@
 //! Replaces a leader that sends heartbeats but cannot serve its followers, for example because a firewall
-//! blocks its incoming connections or because it is starved of CPU.
+//! blocks its incoming connections, because it is starved of CPU, or because it has lost its quorum.
 //!
 //! 1. Each follower probes the leader over the connection that carries its forwarded requests.
 //! 2. After a failure, it also probes the other voters, and measures how long the leader stalls. It
@@ -107,7 +107,9 @@ impl LeaderProbe {
         let responses = others.into_iter().flatten().chain([(consensus.id, Some(leader))]);
         let round = if compares && !consensus.is_quorum(&responses.clone().map(|(id, _)| id).collect()) {
             Round::QuorumFailed
-        } else if self.is_unreachable.load(Ordering::Relaxed) {
+        } else if self.is_unreachable.load(Ordering::Relaxed)
+            || self.group.leadership.follows_without_quorum()
+        {
             Round::LeaderFailed
         } else {
             response.map_or(Round::LeaderFailed, Round::Succeeded)

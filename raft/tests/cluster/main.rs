@@ -368,6 +368,20 @@ async fn without_a_quorum_nothing_is_acknowledged_and_nothing_is_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_follower_reports_no_leader_while_its_leader_has_no_quorum() {
+    let mut cluster = Cluster::new(4).await;
+    let leader = cluster.leader().await;
+    let [follower, second, third] = [0, 1, 2].map(|offset| (leader + offset) % 4 + 1);
+    cluster.kill(second).await;
+    cluster.kill(third).await;
+    let handle = cluster.handle(follower);
+    wait_for("the follower to lose its leader", || handle.status().leader.is_none()).await;
+    cluster.start(second).await;
+    wait_for("the follower to find a leader", || handle.status().leader.is_some()).await;
+    cluster.write(follower, [command(0)].into_iter()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_is_too_large_is_refused() {
     let cluster = Cluster::new(1).await;
     let large = Bytes::from(vec![0; (8 << 20) + 1]);

@@ -59,8 +59,8 @@ impl Changes {
 }
 
 impl Leadership {
-    pub(super) fn new(consensus: Consensus) -> Self {
-        Self { consensus, contact: Arc::new(QuorumContact::new()), aside: Arc::default() }
+    pub(super) fn new(consensus: Consensus, contact: Arc<QuorumContact>) -> Self {
+        Self { consensus, contact, aside: Arc::default() }
     }
 
     pub(in crate::adapter) fn contact(&self) -> &Arc<QuorumContact> {
@@ -74,6 +74,11 @@ impl Leadership {
         let leader = metrics.current_leader.filter(|_| self.contact.is_in_contact());
         let is_self = metrics.state == ServerState::Leader && leader == Some(metrics.id);
         member::Leadership { leader: leader.map(MemberId), term, is_self }
+    }
+
+    /// Whether the leader has lost its quorum, but still sends heartbeats. They keep this member from voting.
+    pub(crate) fn follows_without_quorum(&self) -> bool {
+        self.contact.heard_only_without_quorum(self.consensus.silence_max)
     }
 
     pub(crate) fn changes(&self) -> Changes {

@@ -18,7 +18,7 @@ mod core_stall;
 pub(crate) mod leadership;
 mod membership;
 mod proposals;
-mod quorum_contact;
+pub(super) mod quorum_contact;
 mod reads;
 mod status;
 
@@ -34,6 +34,7 @@ use self::core_stall::CoreStall;
 use self::leadership::Leadership;
 use self::membership::Membership;
 use self::proposals::Proposals;
+use self::quorum_contact::QuorumContact;
 use self::reads::Reads;
 use super::config;
 use super::lagging_peers::LaggingPeers;
@@ -77,7 +78,13 @@ impl Group {
         let log_full = log.full();
         let store = LogStore::new(log, failure.clone(), machine.applied());
         let lagging = LaggingPeers::default();
-        let network = NetworkFactory::new(peers.clone(), lagging.clone(), store.election_pause.clone());
+        let contact = Arc::new(QuorumContact::new());
+        let network = NetworkFactory::new(
+            peers.clone(),
+            lagging.clone(),
+            store.election_pause.clone(),
+            contact.clone(),
+        );
         let log_filter = LogFilter::for_current_subscriber();
         let raft =
             log_filter.apply(Raft::new(options.id.0, configuration, network, store, machine.clone())).await;
@@ -100,7 +107,7 @@ impl Group {
             silence_max: Duration::from_millis(options.election_timeout_max_ms),
         };
         let ending = CancellationToken::new();
-        let leadership = Leadership::new(consensus.clone());
+        let leadership = Leadership::new(consensus.clone(), contact);
         Ok(Self {
             proposals: Proposals::start(
                 consensus.clone(),

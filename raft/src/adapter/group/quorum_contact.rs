@@ -3,6 +3,9 @@
 //!
 //! openraft reports the last known leader until a new one is elected, even if that leader is unreachable.
 //! Clients need to know that there is no leader so that they can move their watches to another member.
+//!
+//! An openraft leader also keeps sending heartbeats after it has lost its quorum. It marks them, and its
+//! followers do not count them as contact.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +21,8 @@ pub(in crate::adapter) struct QuorumContact {
     start: Instant,
     /// Milliseconds from `start` to the last message from a leader.
     last_contact_ms: AtomicU64,
+    /// When the last marked heartbeat arrived.
+    last_without_quorum: Mutex<Option<Instant>>,
     /// The last term in which this member was the leader.
     led_term: AtomicU64,
     in_contact: watch::Sender<bool>,
@@ -30,6 +35,7 @@ impl QuorumContact {
         Self {
             start: Instant::now(),
             last_contact_ms: AtomicU64::new(0),
+            last_without_quorum: Mutex::default(),
             led_term: AtomicU64::new(0),
             in_contact: watch::Sender::new(true),
             silent_at: Mutex::default(),
@@ -39,6 +45,17 @@ impl QuorumContact {
     /// Records a message from a leader.
     pub(in crate::adapter) fn record_leader_contact(&self) {
         self.last_contact_ms.store(self.now_ms(), Ordering::Relaxed);
+    }
+
+    /// Records a heartbeat from a leader that has lost its quorum.
+    pub(in crate::adapter) fn record_leader_without_quorum(&self) {
+        *self.last_without_quorum.lock() = Some(Instant::now());
+    }
+
+    /// Whether this member heard from a leader within `time`, but only from one that has lost its quorum.
+    pub(in crate::adapter) fn heard_only_without_quorum(&self, time: Duration) -> bool {
+        !self.had_contact_within(time)
+            && self.last_without_quorum.lock().is_some_and(|at| at.elapsed() < time)
     }
 
     /// Records that this member is the leader in `term`. Winning the election counts as contact until
@@ -87,6 +104,18 @@ impl QuorumContact {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_without_a_quorum_is_reported_while_it_is_the_only_one_heard() {
+        let (contact, limit) = (QuorumContact::new(), Duration::from_secs(1));
+        contact.record_leader_contact();
+        contact.record_leader_without_quorum();
+        assert!(!contact.heard_only_without_quorum(limit));
+        tokio::time::advance(limit).await;
+        assert!(!contact.heard_only_without_quorum(limit));
+        contact.record_leader_without_quorum();
+        assert!(contact.heard_only_without_quorum(limit));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn contact_expires_unless_a_leader_or_a_new_term_renews_it() {

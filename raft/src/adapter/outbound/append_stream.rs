@@ -24,7 +24,7 @@ use crate::adapter::{Types, convert};
 use crate::codec;
 use crate::limits;
 use crate::metrics::PeerMetrics;
-use crate::network::{CallContext, CallError, Lane, OMIT_REPEATS};
+use crate::network::{CallContext, CallError, Lane, OMIT_REPEATS, WITHOUT_QUORUM};
 
 type BoxFuture<'s, T> = futures::future::BoxFuture<'s, T>;
 
@@ -35,6 +35,8 @@ pub(super) struct HeartbeatStream {
     /// A change needs a new stream, which uses renewed credentials and tells the follower of other members'
     /// incarnations (invariant S7).
     context: CallContext,
+    /// Whether the stream is marked with [`WITHOUT_QUORUM`].
+    without_quorum: bool,
 }
 
 impl Connection {
@@ -55,9 +57,10 @@ impl Connection {
         &mut self,
         request: AppendEntriesRequest<Types>,
     ) -> Result<Option<AppendResult<Types>>, RpcError> {
-        let context = self.peers.call_context();
+        let (context, without_quorum) = (self.peers.call_context(), !self.contact.is_in_contact());
         // If the stream broke while it was idle, repeat the heartbeat on a new one.
         if let Some(mut stream) = self.heartbeats.take().filter(|stream| stream.context == context)
+            && stream.without_quorum == without_quorum
             && stream.requests.try_send(request.clone()).is_ok()
             && let Some(Ok(reply)) = stream.responses.next(self).await
         {
@@ -65,8 +68,9 @@ impl Connection {
             return Ok(Some(reply));
         }
         let (requests, later) = mpsc::channel(1);
-        let responses = self.open_stream(futures::stream::iter([request]).chain(later)).await?;
-        let mut stream = HeartbeatStream { requests, responses, context };
+        let responses =
+            self.open_stream(futures::stream::iter([request]).chain(later), without_quorum).await?;
+        let mut stream = HeartbeatStream { requests, responses, context, without_quorum };
         let reply = stream.responses.next(self).await.transpose()?;
         self.heartbeats = matches!(reply, Some(Ok(_))).then_some(stream);
         Ok(reply)
@@ -82,7 +86,7 @@ impl Connection {
         }
     }
 
-    async fn open_stream<S>(&self, input: S) -> Result<AppendResponses, RpcError>
+    async fn open_stream<S>(&self, input: S, without_quorum: bool) -> Result<AppendResponses, RpcError>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
@@ -116,6 +120,9 @@ impl Connection {
         let mut request = self.peers.request(self.target, frames);
         if omits_repeats {
             request.metadata_mut().insert(OMIT_REPEATS, MetadataValue::from(1_u32));
+        }
+        if without_quorum {
+            request.metadata_mut().insert(WITHOUT_QUORUM, MetadataValue::from(1_u32));
         }
         let call = client.append(request);
         let within = self.peers.first_response_timeout();
@@ -253,7 +260,8 @@ impl NetStreamAppend<Types> for Connection {
                 return Ok(futures::stream::iter(reply.map(Ok)).boxed());
             }
             let input = futures::stream::iter([first]).chain(input);
-            let responses = self.open_stream(input).await.inspect_err(|_| self.peer_metrics.failed())?;
+            let responses =
+                self.open_stream(input, false).await.inspect_err(|_| self.peer_metrics.failed())?;
             let connection = &*self;
             let responses = futures::stream::unfold(Some(responses), move |state| async move {
                 let mut responses = state?;

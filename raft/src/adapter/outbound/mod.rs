@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use self::append_stream::HeartbeatStream;
 use super::election_pause::ElectionPause;
+use super::group::quorum_contact::QuorumContact;
 use super::lagging_peers::LaggingPeers;
 use super::{Types, convert};
 use crate::codec;
@@ -37,11 +38,17 @@ pub(crate) struct NetworkFactory {
     peers: Peers,
     lagging: LaggingPeers,
     election_pause: ElectionPause,
+    contact: Arc<QuorumContact>,
 }
 
 impl NetworkFactory {
-    pub(crate) fn new(peers: Peers, lagging: LaggingPeers, election_pause: ElectionPause) -> Self {
-        Self { peers, lagging, election_pause }
+    pub(super) fn new(
+        peers: Peers,
+        lagging: LaggingPeers,
+        election_pause: ElectionPause,
+        contact: Arc<QuorumContact>,
+    ) -> Self {
+        Self { peers, lagging, election_pause, contact }
     }
 
     fn connection(&self, target: u64, member: &Member, lane: Lane) -> Connection {
@@ -51,6 +58,7 @@ impl NetworkFactory {
             peers: self.peers.clone(),
             lagging: self.lagging.clone(),
             election_pause: self.election_pause.clone(),
+            contact: Arc::clone(&self.contact),
             peer_metrics: self.peers.metrics().peer(target),
             target,
             lane,
@@ -81,6 +89,7 @@ pub(crate) struct Connection {
     peers: Peers,
     lagging: LaggingPeers,
     election_pause: ElectionPause,
+    contact: Arc<QuorumContact>,
     peer_metrics: Arc<PeerMetrics>,
     target: MemberId,
     lane: Lane,

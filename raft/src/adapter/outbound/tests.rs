@@ -46,7 +46,7 @@ impl PeerHandler for Echo {
         true
     }
 
-    fn append(&self, _: MemberId, frames: Frames) -> Frames {
+    fn append(&self, _: MemberId, _: bool, frames: Frames) -> Frames {
         self.streams.fetch_add(1, Ordering::Relaxed);
         let received = Arc::clone(&self.received);
         let respond = move |payload: Bytes| {
@@ -104,11 +104,13 @@ fn connection_to(address: SocketAddr, lane: Lane) -> Connection {
         Metrics::default(),
     );
     let member = Member { name: "peer".into(), peer_url, client_urls: Vec::new() };
-    NetworkFactory::new(peers, LaggingPeers::default(), ElectionPause::default()).connection(
-        PEER.member.0,
-        &member,
-        lane,
+    NetworkFactory::new(
+        peers,
+        LaggingPeers::default(),
+        ElectionPause::default(),
+        Arc::new(QuorumContact::new()),
     )
+    .connection(PEER.member.0, &member, lane)
 }
 
 async fn connect(lane: Lane) -> (Connection, Arc<Echo>) {
