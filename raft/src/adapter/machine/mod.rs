@@ -329,7 +329,10 @@ impl RaftStateMachine<Types> for Machine {
                 (Arc::new(image), position)
             }
         };
-        self.restore(position, image).await.map_err(io::Error::other)
+        let index = position.applied.map(|id| id.index);
+        self.restore(position, image).await.map_err(io::Error::other)?;
+        tracing::info!(index, "installed a snapshot from the leader");
+        Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Image>>> {
