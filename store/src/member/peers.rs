@@ -33,8 +33,8 @@ impl Peers<'_> {
         let endpoint = Endpoint::from_shared(url.to_owned())?;
         let endpoint = endpoint.connect_timeout(JOIN_TIMEOUT).timeout(JOIN_REQUEST_TIMEOUT);
         let Some(tls) = &self.options.peer_tls else { return Ok(endpoint) };
-        let tls = tls.newest();
+        let tls = tls.newest().for_peers();
         let config = ClientTlsConfig::new().identity(Identity::from_pem(&tls.cert_pem, &tls.key_pem));
-        endpoint.tls_config_with_verifier(config.timeout(JOIN_TIMEOUT), tls.for_peers().trust().verifier())
+        endpoint.tls_config_with_verifier(config.timeout(JOIN_TIMEOUT), tls.trust().verifier())
     }
 }

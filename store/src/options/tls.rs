@@ -18,6 +18,9 @@ pub struct Tls {
     pub cert_pem: String,
     /// The private key for the certificate.
     pub key_pem: String,
+    /// The certificate chain and key that this member presents when it connects to a peer, if its CA issues
+    /// separate client certificates.
+    pub outgoing_pem: Option<(String, String)>,
     /// The CA certificates for verifying the other side. On a client listener, setting this requires client
     /// certificates. Peers always need a certificate.
     pub ca_pem: Option<String>,
@@ -41,6 +44,8 @@ pub struct TlsFiles {
     pub cert: PathBuf,
     /// The private key for the certificate.
     pub key: PathBuf,
+    /// The certificate and key files for [`Tls::outgoing_pem`].
+    pub outgoing: Option<(PathBuf, PathBuf)>,
     /// The file with the CA certificates for verifying clients or peers.
     pub ca: Option<PathBuf>,
     /// The certificate revocation list, in PEM or, as in etcd, DER format.
@@ -50,7 +55,7 @@ pub struct TlsFiles {
 impl TlsFiles {
     /// Names the files of a certificate, its key and the trusted CAs, without a revocation list.
     pub fn new(cert: PathBuf, key: PathBuf, ca: Option<PathBuf>) -> Self {
-        Self { cert, key, ca, crl: None }
+        Self { cert, key, outgoing: None, ca, crl: None }
     }
 }
 
@@ -126,6 +131,10 @@ impl Tls {
         Ok(Self {
             cert_pem: text(&files.cert)?,
             key_pem: text(&files.key)?,
+            outgoing_pem: match &files.outgoing {
+                Some((cert, key)) => Some((text(cert)?, text(key)?)),
+                None => None,
+            },
             ca_pem: files.ca.as_ref().map(text).transpose()?,
             crl_pem: files.crl.as_ref().map(revoked).transpose()?,
             allowed_clients: self.allowed_clients.clone(),
@@ -141,10 +150,12 @@ impl Tls {
 
     /// Converts this to Raft's peer TLS configuration.
     pub(crate) fn for_peers(&self) -> PeerTls {
+        let own = || (self.cert_pem.clone(), self.key_pem.clone());
+        let (cert_pem, key_pem) = self.outgoing_pem.clone().unwrap_or_else(own);
         PeerTls {
             ca_pem: self.ca_pem.clone().unwrap_or_default().into_bytes(),
-            cert_pem: self.cert_pem.clone().into_bytes(),
-            key_pem: self.key_pem.clone().into_bytes(),
+            cert_pem: cert_pem.into_bytes(),
+            key_pem: key_pem.into_bytes(),
             insecure_skip_verify: self.is_insecure && self.ca_pem.is_none(),
         }
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use proto::etcd::etcdserverpb as pb;
-use store::Options;
+use store::{Options, Tls};
 use store_client::Kv;
 use tonic::transport::{Channel, Endpoint};
 
@@ -74,6 +74,36 @@ async fn a_new_certificate_affects_only_new_connections() {
     server.stop().await.unwrap();
 }
 
+/// Makes a member use `tls` for its peers.
+fn secure(options: Options, tls: Tls) -> Options {
+    let https = |url: &String| url.replace("http://", "https://");
+    let members = options.members.iter().map(|(name, url)| (name.clone(), https(url))).collect();
+    options.configure(|it| {
+        it.members = members;
+        it.peer_url = https(&it.peer_url);
+        it.peer_tls = Some(tls);
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_connect_with_a_separate_client_certificate() {
+    let scratch = tempfile::tempdir().unwrap();
+    let authority = TestCa::new("ours");
+    let [server, client] = ["server", "client"].map(|name| {
+        let files = Files::new(&scratch.path().join(name));
+        files.issue(&authority.issue(name));
+        files
+    });
+    server.trust(&[&authority]);
+    let mut files = server.tls().files.unwrap();
+    files.outgoing = Some((client.path("cert.pem"), client.path("key.pem")));
+    let mut tls = Tls::from_files(files).unwrap();
+    tls.allowed_clients.common_names = vec!["client".to_owned()];
+    let cluster = Cluster::start_with(|options| secure(options, tls.clone())).await;
+    put_with_retries(&cluster.handle("a"), "k", "1").await;
+    cluster.agree().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_rotate_to_a_new_ca() {
     let scratch = tempfile::tempdir().unwrap();
@@ -81,16 +111,7 @@ async fn members_rotate_to_a_new_ca() {
     let files = Files::new(&scratch.path().join("tls"));
     files.trust(&[&old]);
     files.issue(&old.issue("member"));
-    let secure = |options: Options| {
-        let https = |url: &String| url.replace("http://", "https://");
-        let members = options.members.iter().map(|(name, url)| (name.clone(), https(url))).collect();
-        options.configure(|it| {
-            it.members = members;
-            it.peer_url = https(&it.peer_url);
-            it.peer_tls = Some(files.tls());
-        })
-    };
-    let mut cluster = Cluster::start_with(secure).await;
+    let mut cluster = Cluster::start_with(|options| secure(options, files.tls())).await;
     put_with_retries(&cluster.handle("a"), "k", "1").await;
 
     files.trust(&[&old, &new]);

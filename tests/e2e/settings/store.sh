@@ -31,7 +31,7 @@ start first kontiki store --name first --data-dir first --log-level debug --log-
 	--client-cert-allowed-hostname example.test --auth-token jwt,sign-method=ES256,priv-key=tls.key,pub-key=tls.pub \
 	--auth-token-ttl 60 --bcrypt-cost 4 --peer-cert-file tls.crt --peer-key-file tls.key --peer-trusted-ca-file ca.crt \
 	--peer-client-cert-auth --peer-crl-file ca.crl --peer-cert-allowed-cn test --tls-max-version TLS1.2 \
-	--cipher-suites TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256
+	--peer-client-cert-file tls.crt --peer-client-key-file tls.key --cipher-suites TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256
 await kontiki store put a 1 --endpoints 127.0.0.1:2479 --cacert ca.crt --cert tls.crt --key tls.key --insecure-transport=false \
 	--dial-timeout 30s --command-timeout 30s --keepalive-time 30s --keepalive-timeout 30s --max-request-bytes 1000 --max-recv-bytes 1000
 prints etcd_server_has_leader curl -fsS http://127.0.0.1:2481/metrics

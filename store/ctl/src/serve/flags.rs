@@ -210,6 +210,12 @@ pub struct Flags {
     /// Key of --peer-cert-file.
     #[arg(long, env = "ETCD_PEER_KEY_FILE")]
     pub peer_key_file: Option<PathBuf>,
+    /// Client certificate for connecting to peers (PEM file). [default: --peer-cert-file]
+    #[arg(long, env = "ETCD_PEER_CLIENT_CERT_FILE", requires_all = ["peer_client_key_file", "peer_cert_file"])]
+    pub peer_client_cert_file: Option<PathBuf>,
+    /// Key of --peer-client-cert-file.
+    #[arg(long, env = "ETCD_PEER_CLIENT_KEY_FILE", requires = "peer_client_cert_file")]
+    pub peer_client_key_file: Option<PathBuf>,
     /// CA certificate that verifies peer certificates. Members always verify each other.
     #[arg(long, env = "ETCD_PEER_TRUSTED_CA_FILE")]
     pub peer_trusted_ca_file: Option<PathBuf>,
@@ -417,6 +423,7 @@ impl Flags {
         options.peer_tls = tls(
             &self.peer_cert_file,
             &self.peer_key_file,
+            self.peer_client_cert_file.clone().zip(self.peer_client_key_file.clone()),
             self.peer_trusted_ca_file.as_deref(),
             self.peer_crl_file.as_deref(),
             allowed_clients(&self.peer_cert_allowed_cn, &self.peer_cert_allowed_hostname),
@@ -425,6 +432,7 @@ impl Flags {
         options.client_tls = tls(
             &self.cert_file,
             &self.key_file,
+            None,
             self.trusted_ca_file.as_deref(),
             self.client_crl_file.as_deref().filter(|_| self.trusted_ca_file.is_some()),
             allowed_clients(&self.client_cert_allowed_cn, &self.client_cert_allowed_hostname),
@@ -563,12 +571,14 @@ fn age(text: &str) -> Option<Duration> {
 fn tls(
     cert: &Option<PathBuf>,
     key: &Option<PathBuf>,
+    outgoing: Option<(PathBuf, PathBuf)>,
     ca: Option<&Path>,
     crl: Option<&Path>,
     allowed_clients: AllowedClients,
 ) -> Result<Option<Tls>, Error> {
     let (Some(cert), Some(key)) = (cert.clone(), key.clone()) else { return Ok(None) };
     let mut files = TlsFiles::new(cert, key, ca.map(Path::to_owned));
+    files.outgoing = outgoing;
     files.crl = crl.map(Path::to_owned);
     let mut tls = Tls::from_files(files)?;
     tls.allowed_clients = allowed_clients;

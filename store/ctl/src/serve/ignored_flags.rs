@@ -33,8 +33,7 @@ const NONE: &[&str] = &[""];
 const BOLT: Treatment = Ignored("there is no bolt file to tune");
 const NO_DISCOVERY: Treatment = Refused("list the members with --initial-cluster");
 const NO_TRACES: Treatment = Ignored("spans are not exported; see --log-level");
-const ONE_CERTIFICATE: Treatment =
-    Refused("--peer-cert-file is used as both the server and the client certificate");
+const NO_LOOPBACK: Treatment = Ignored("the gateway does not connect to the client port");
 
 const ROWS: &[Row] = &[
     ("wal-dir", NONE, Refused("the log is kept under --data-dir")),
@@ -67,10 +66,8 @@ const ROWS: &[Row] = &[
     ("enable-v2", OFF, Refused("there is no v2 API")),
     ("v2-deprecation", NONE, Ignored("there is no v2 API")),
     ("proxy", &["off", ""], Refused("there is no v2 API")),
-    ("client-cert-file", NONE, ONE_CERTIFICATE),
-    ("client-key-file", NONE, ONE_CERTIFICATE),
-    ("peer-client-cert-file", NONE, ONE_CERTIFICATE),
-    ("peer-client-key-file", NONE, ONE_CERTIFICATE),
+    ("client-cert-file", NONE, NO_LOOPBACK),
+    ("client-key-file", NONE, NO_LOOPBACK),
     ("self-signed-cert-validity", &["1", ""], Ignored("self-signed certificates do not expire")),
     ("cors", ANY, Refused("cross-origin requests are never allowed")),
     ("host-whitelist", ANY, Refused("host names are not checked")),

@@ -162,10 +162,15 @@ fn server_config(tls: &Tls, versions: &TlsVersions) -> Result<Arc<ServerConfig>,
             builder.with_client_cert_verifier(Arc::new(restrict(verifier, &tls.allowed_clients)?))
         }
     };
-    let (chain, key) =
-        identity(tls.cert_pem.as_bytes(), tls.key_pem.as_bytes()).map_err(|error| error.to_string())?;
-    let own = resolver(chain, key).map_err(|error| format!("certificate and key: {error}"))?;
-    let mut config = builder.with_cert_resolver(own);
+    let load = |cert: &str, key: &str| {
+        let (chain, key) = identity(cert.as_bytes(), key.as_bytes()).map_err(|error| error.to_string())?;
+        resolver(chain, key).map_err(|error| format!("certificate and key: {error}"))
+    };
+    // The listener does not use this pair, but one that is half replaced must not be adopted either.
+    if let Some((cert, key)) = &tls.outgoing_pem {
+        load(cert, key).map_err(|error| format!("for outgoing connections: {error}"))?;
+    }
+    let mut config = builder.with_cert_resolver(load(&tls.cert_pem, &tls.key_pem)?);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // Disable session resumption, which would skip verifying a client certificate that may have expired.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
@@ -260,6 +265,13 @@ mod tests {
     }
 
     #[test]
+    fn an_outgoing_certificate_must_match_its_key() {
+        let [own, other] = [(); 2].map(|()| Tls::insecure_self_signed().unwrap());
+        let tls = Tls { outgoing_pem: Some((other.cert_pem, own.key_pem.clone())), ..own };
+        assert!(Certificates::new(&tls, &TlsVersions::default()).is_err());
+    }
+
+    #[test]
     fn a_revocation_list_is_reloaded_while_the_key_is_missing() {
         let directory = tempfile::tempdir().unwrap();
         let [cert, key, crl] = ["cert", "key", "crl"].map(|name| directory.path().join(name));
@@ -279,7 +291,8 @@ mod tests {
             std::fs::write(&crl, list.signed_by(&issuer).unwrap().der()).unwrap();
         };
         publish(1);
-        let files = TlsFiles { cert: cert.clone(), key: key.clone(), ca: Some(cert), crl: Some(crl.clone()) };
+        let files =
+            TlsFiles { crl: Some(crl.clone()), ..TlsFiles::new(cert.clone(), key.clone(), Some(cert)) };
         let certificates =
             Certificates::new(&Tls::from_files(files).unwrap(), &TlsVersions::default()).unwrap();
         let first = certificates.server.load_full();
