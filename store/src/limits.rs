@@ -358,6 +358,9 @@ pub const IMAGE_CHUNK_BYTES_MAX: usize = 2 * RECORD_BYTES_MAX;
 /// deleted until it finishes.
 pub const IMAGES_MAX: usize = 2;
 
+/// Maximum snapshot exports that wait for their turn. A waiting export holds no data. Further ones are refused.
+pub const IMAGES_WAITING_MAX: usize = 1000;
+
 /// Number of chunks of an exported snapshot buffered for the receiver.
 pub const IMAGE_PIECES_IN_FLIGHT: usize = 4;
 

@@ -11,17 +11,22 @@ use super::Handle;
 use crate::backup::{self, etcd, export, file};
 use crate::data_dir::Identity;
 use crate::engine::{Blocking, Reader};
-use crate::limits::{IMAGE_PIECES_IN_FLIGHT, IMAGES_MAX};
+use crate::limits::{IMAGE_PIECES_IN_FLIGHT, IMAGES_MAX, IMAGES_WAITING_MAX};
 
 /// The member's maintenance state.
 pub(super) struct State {
     /// Limits concurrent snapshots, each of which pins deleted files until it finishes.
     snapshots: Arc<Semaphore>,
+    /// Limits the snapshots that are running or waiting for their turn.
+    admitted: Arc<Semaphore>,
 }
 
 impl Default for State {
     fn default() -> Self {
-        Self { snapshots: Arc::new(Semaphore::new(IMAGES_MAX)) }
+        Self {
+            snapshots: Arc::new(Semaphore::new(IMAGES_MAX)),
+            admitted: Arc::new(Semaphore::new(IMAGES_MAX + IMAGES_WAITING_MAX)),
+        }
     }
 }
 
@@ -79,7 +84,8 @@ impl<'a> Maintenance<'a> {
     }
 
     /// Catches up with the cluster, then streams this member's state as an [image](crate::backup::image).
-    /// Dropping the receiver cancels the export.
+    /// If other exports are running, the stream may have to wait for them. Dropping the receiver cancels the
+    /// export.
     ///
     /// Recovery from the loss of quorum needs a snapshot, so a voter that cannot reach a quorum streams its
     /// own state after the read timeout. That state may be stale.
@@ -87,7 +93,7 @@ impl<'a> Maintenance<'a> {
     /// # Errors
     ///
     /// [`Error::Unavailable`] if the member did not catch up in time and is still joining or applying its
-    /// log, or if too many snapshots are in progress.
+    /// log, or if too many snapshots are waiting.
     pub async fn image(self) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
         self.catch_up().await?;
         self.image_without_catching_up()
@@ -96,8 +102,10 @@ impl<'a> Maintenance<'a> {
     /// Like [`image`](Self::image), for callers that have already confirmed that this member is up to date. On
     /// a member that has just joined, the image is valid but empty.
     pub fn image_without_catching_up(self) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
-        let origin = self.origin();
-        self.snapshot(move |reader, sink| export::export(reader, origin, sink).map(drop))
+        let member = self.member.clone();
+        self.snapshot(move |reader, sink| {
+            export::export(reader, member.maintenance().origin(), sink).map(drop)
+        })
     }
 
     /// Like [`image`](Self::image), but in etcd's format, which etcdutl can restore. It has no revision
@@ -130,15 +138,15 @@ impl<'a> Maintenance<'a> {
     ) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
         self.member.check_running()?;
         let member = self.member.clone();
-        let permit = member.shared.maintenance.snapshots.clone().try_acquire_owned().map_err(|_| {
+        let admitted = member.shared.maintenance.admitted.clone().try_acquire_owned().map_err(|_| {
             Error::Unavailable(format!(
-                "{IMAGES_MAX} snapshots of {} are already in progress",
+                "too many snapshots of {} are already in progress",
                 member.member_id()
             ))
         })?;
         let (pieces, receiver) = mpsc::channel(IMAGE_PIECES_IN_FLIGHT);
-        tokio::task::spawn_blocking(move || {
-            let _permit = permit;
+        let export = move |member: Handle, pieces, turn| {
+            let _permits = (admitted, turn);
             let mut sink = |bytes, left| member.send_or_give_up(&pieces, Ok((bytes, left)));
             if let Err(error) = write(member.machine().engine().reader().as_ref(), &mut sink) {
                 let client_error = match error {
@@ -147,6 +155,17 @@ impl<'a> Maintenance<'a> {
                 };
                 // Ignore a closed receiver.
                 let _receiver_closed = member.send_or_give_up(&pieces, Err(client_error));
+            }
+        };
+        tasks::detach_on(&self.member.shared.runtime, "snapshot", async move {
+            let turn = tokio::select! {
+                biased;
+                () = pieces.closed() => return,
+                turn = member.until_stopped(member.shared.maintenance.snapshots.clone().acquire_owned()) => turn,
+            };
+            match turn {
+                Ok(turn) => drop(tokio::task::spawn_blocking(move || export(member, pieces, turn))),
+                Err(stopped) => drop(pieces.send(Err(stopped)).await),
             }
         });
         Ok(receiver)

@@ -205,6 +205,34 @@ async fn stop_releases_the_directory_while_it_is_in_use() {
     restarted.stop().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn overlapping_snapshots_wait_for_their_turn() {
+    let (server, store) = in_memory().await;
+    // Write more data than an unread snapshot stream can buffer.
+    for key in 0..12 {
+        store.put(key.to_string(), vec![7_u8; 1 << 20]).await.unwrap();
+    }
+    let request = || store.maintenance().image_without_catching_up().ok();
+    let mut running = Vec::new();
+    for _ in 0..store::limits::IMAGES_MAX {
+        let mut snapshot = request().unwrap();
+        soon(snapshot.recv()).await.unwrap().unwrap();
+        running.push(snapshot);
+    }
+    let mut waiting: Vec<_> = std::iter::from_fn(request).collect();
+    assert_eq!(waiting.len(), store::limits::IMAGES_WAITING_MAX);
+    waiting.truncate(1);
+    let mut late = wait_for("canceled snapshots to leave the queue", request).await;
+    assert!(waiting[0].is_empty() && late.is_empty());
+    drop(late);
+
+    running.pop();
+    soon(waiting[0].recv()).await.unwrap().unwrap();
+    late = wait_for("room in the queue", request).await;
+    server.stop().await.unwrap();
+    assert_stopped(soon(late.recv()).await.unwrap());
+}
+
 #[tokio::test]
 async fn sessions_and_locks_outlive_the_runtime_that_created_them() {
     let (_server, store) = in_memory().await;

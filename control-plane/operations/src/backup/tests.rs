@@ -66,7 +66,8 @@ async fn a_refused_snapshot_reports_the_reason_and_leaves_no_file() {
     while !is_served(&dir) {
         tokio::task::yield_now().await;
     }
-    let unread = [store.maintenance().image().await, store.maintenance().image().await];
+    let unread: Vec<_> =
+        std::iter::from_fn(|| store.maintenance().image_without_catching_up().ok()).collect();
     let refusal = save_snapshot(&dir, &file).await.unwrap_err().to_string();
     assert!(refusal.contains("already in progress"), "{refusal}");
     assert!(!file.exists());
