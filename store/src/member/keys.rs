@@ -51,7 +51,7 @@ impl Handle {
     }
 }
 
-fn flatten(messages: store_client::WatchStream) -> ChangeStream {
+pub(super) fn flatten(messages: store_client::WatchStream) -> ChangeStream {
     Box::pin(messages.flat_map(|message| {
         let changes: Vec<Result<Change, Error>> = match message {
             Ok(WatchMessage::Changes { changes, .. }) => changes.into_iter().map(Ok).collect(),

@@ -85,8 +85,9 @@ impl Handle {
     }
 
     /// Streams the [leader](Self::election_leader) of an election, and every later leader or value.
-    /// Short-lived values may be skipped, and a vacancy is not reported. The stream ends after an error.
+    /// Short-lived leaders and compacted values may be skipped, and a vacancy is not reported. The stream
+    /// continues across changes of the Raft leader, and ends after an error.
     pub fn observe_election(&self, name: impl AsRef<[u8]>) -> BoxStream<'static, Result<KeyValue, Error>> {
-        Box::pin(wait_queue::observe(self.clone(), to_bytes(name)).map_ok(|(_, leader)| leader))
+        Box::pin(wait_queue::observe(self.clone(), to_bytes(name), false).map_ok(|(_, leader)| leader))
     }
 }

@@ -7,19 +7,21 @@
 //! etcd's Go client uses the same protocol and keys, so it can share the queue. A [`Session`](super::Session)
 //! also uses this protocol, but appends a sequence number to the key.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
 use store_client::{
     ChangeKind, Compare, Error, KeyRange, KeyValue, Kv, LeaseId, Op, OpResult, Order, Outage, Range,
-    Revision, Target, Txn, TxnResult, Watch, WatchMessage,
+    Revision, Target, Txn, TxnResult, Watch,
 };
 use tokio::sync::oneshot;
 
 use super::Handle;
 use super::failover::retry_briefly;
+use super::keys::{ChangeStream, flatten};
 use crate::limits::SESSION_TTL_S;
 use crate::metrics::request_context::in_context;
 
@@ -58,21 +60,74 @@ pub async fn first(handle: &Handle, name: &[u8]) -> Result<(Revision, Option<Key
     Ok((result.revision, first))
 }
 
-/// Streams a queue's oldest key and the revision at which it was read. Yields an item whenever the oldest key
-/// or its value changes.
-pub fn observe(handle: Handle, name: Bytes) -> BoxStream<'static, Result<(Revision, KeyValue), Error>> {
-    Box::pin(stream::try_unfold(None, move |last: Option<KeyValue>| {
-        let (handle, name) = (handle.clone(), name.clone());
-        async move {
-            loop {
-                let (revision, current) = first(&handle, &name).await?;
-                if let Some(kv) = current.filter(|kv| Some(kv) != last.as_ref()) {
-                    return Ok::<_, Error>(Some(((revision, kv.clone()), Some(kv))));
+/// Streams a queue's oldest key and the revision at which it was read, and then each new value of that key and
+/// each later oldest key. The stream ends after an error.
+///
+/// Transient errors are retried until the member stops. With `fails_fast`, this begins only after the first read,
+/// so that a client can choose another member if this one has no quorum.
+pub fn observe(
+    handle: Handle,
+    name: Bytes,
+    fails_fast: bool,
+) -> BoxStream<'static, Result<(Revision, KeyValue), Error>> {
+    let observer = Observer { handle, name, fails_fast, changes: None, leader: None };
+    Box::pin(stream::try_unfold(observer, |mut observer| async move {
+        let mut backoff = retry::FAILOVER.backoff();
+        loop {
+            match observer.step().await {
+                Ok(Some(news)) => return Ok(Some((news, observer))),
+                Ok(None) => {}
+                Err(error)
+                    if error.is_retryable() && !observer.fails_fast && !observer.handle.is_stopped() =>
+                {
+                    backoff.wait().await;
                 }
-                changed(&handle, KeyRange::prefix(prefix(&name)), revision, None).await?;
+                Err(error) => return Err(error),
             }
         }
     }))
+}
+
+/// The state of [`observe`].
+struct Observer {
+    handle: Handle,
+    name: Bytes,
+    fails_fast: bool,
+    /// The changes of the queue since `leader` was read. `None` if it must be read again.
+    changes: Option<ChangeStream>,
+    /// The oldest key, or `None` if the queue is empty.
+    leader: Option<KeyValue>,
+}
+
+impl Observer {
+    /// Reads the queue or takes its next change. Returns the leader if it is new or has a new value.
+    async fn step(&mut self) -> Result<Option<(Revision, KeyValue)>, Error> {
+        let Some(mut changes) = self.changes.take() else {
+            let (revision, leader) = first(&self.handle, &self.name).await?;
+            let keys = KeyRange::prefix(prefix(&self.name));
+            self.changes = Some(changes_after(&self.handle, keys, revision).await?);
+            self.fails_fast = false;
+            return Ok(self.set_leader(leader).map(|leader| (revision, leader)));
+        };
+        let Some(change) = changes.try_next().await? else { return Ok(None) };
+        let is_leader = self.leader.as_ref().is_none_or(|leader| leader.key == change.kv.key);
+        if is_leader && change.kind == ChangeKind::Delete {
+            return Ok(None);
+        }
+        self.changes = Some(changes);
+        let news = is_leader.then(|| self.set_leader(Some(change.kv))).flatten();
+        Ok(news.map(|leader| (leader.mod_revision, leader)))
+    }
+
+    /// Returns the leader unless it is unchanged. A repeated request rewrites its key with the same value.
+    fn set_leader(&mut self, leader: Option<KeyValue>) -> Option<KeyValue> {
+        let old = std::mem::replace(&mut self.leader, leader.clone());
+        leader.filter(|new| {
+            old.is_none_or(|old| {
+                (&old.key, old.create_revision, &old.value) != (&new.key, new.create_revision, &new.value)
+            })
+        })
+    }
 }
 
 impl QueueKey {
@@ -180,7 +235,7 @@ impl QueueKey {
             if let Some(guard) = &mut guard {
                 guard.key.get_or_insert_with(|| self.clone());
             }
-            changed(handle, KeyRange::Key(before.key), queue.revision, Some(ChangeKind::Delete)).await?;
+            deletion(handle, KeyRange::Key(before.key), queue.revision).await?;
         }
     }
 
@@ -192,7 +247,7 @@ impl QueueKey {
             if !self.exists().holds(&found.kvs) {
                 return Ok(());
             }
-            changed(handle, keys, found.revision, Some(ChangeKind::Delete)).await?;
+            deletion(handle, keys, found.revision).await?;
         }
     }
 
@@ -242,33 +297,25 @@ fn created_at(key: &Bytes, created: Revision) -> Compare {
     Compare { keys: KeyRange::Key(key.clone()), target, order: Order::Equal }
 }
 
-/// Waits for a change after a revision, optionally of one kind only. Also returns if changes were missed, so
-/// the caller must read again.
-async fn changed(
-    handle: &Handle,
-    keys: KeyRange,
-    after: Revision,
-    kind: Option<ChangeKind>,
-) -> Result<(), Error> {
-    let watch = Watch::new(keys, Revision(after.0 + 1));
-    let mut changes = match handle.watch(watch).await {
-        Err(Error::Compacted { .. }) => return Ok(()),
-        other => other?,
-    };
-    while let Some(message) = changes.next().await {
-        let is_done = match message {
-            Ok(WatchMessage::Changes { changes, .. }) => {
-                changes.iter().any(|change| kind.is_none_or(|kind| change.kind == kind))
-            }
-            Ok(WatchMessage::Created { .. } | WatchMessage::Progress { .. }) => false,
-            Err(Error::Compacted { .. } | Error::Slow) => true,
-            Err(error) => return Err(error),
-        };
-        if is_done {
-            break;
-        }
-    }
+/// Waits for the deletion of a key after a revision. Also returns if changes were missed, so the caller must read
+/// again.
+async fn deletion(handle: &Handle, keys: KeyRange, after: Revision) -> Result<(), Error> {
+    let mut changes = changes_after(handle, keys, after).await?;
+    while changes.try_next().await?.is_some_and(|change| change.kind != ChangeKind::Delete) {}
     Ok(())
+}
+
+/// Watches keys after a revision. The stream ends without an error if changes were missed, as when the member
+/// installs a snapshot, so the caller must read again.
+async fn changes_after(handle: &Handle, keys: KeyRange, after: Revision) -> Result<ChangeStream, Error> {
+    let watch = Watch::new(keys, Revision(after.0 + 1));
+    let changes = match handle.watch(watch).await {
+        Err(Error::Compacted { .. }) => return Ok(Box::pin(stream::empty())),
+        other => flatten(other?),
+    };
+    Ok(Box::pin(
+        changes.take_while(|change| ready(!matches!(change, Err(Error::Compacted { .. } | Error::Slow)))),
+    ))
 }
 
 /// Deletes a queue key on drop, after the wait has failed or been canceled.

@@ -53,12 +53,12 @@ impl pb::election_server::Election for Api {
 
     type ObserveStream = Pin<Box<dyn Stream<Item = Result<pb::LeaderResponse, Status>> + Send>>;
 
-    /// Streams the current leader and later leaders and values. Short-lived values may be skipped.
+    /// Streams the current leader and later leaders and values. As in etcd, short-lived leaders may be skipped.
     async fn observe(&self, request: Request<pb::LeaderRequest>) -> GrpcResult<Self::ObserveStream> {
         let api = self.authorize(&request, Allow::ByKeys).await?.into_owned();
         let needs_leader = needs_leader(request.metadata());
         let name = request.into_inner().name;
-        let news = wait_queue::observe(api.handle.clone(), name).map(move |leader| {
+        let news = wait_queue::observe(api.handle.clone(), name, true).map(move |leader| {
             let (revision, kv) = leader.map_err(error::status)?;
             Ok(pb::LeaderResponse { header: api.header(revision), kv: Some(kv.into()) })
         });

@@ -93,8 +93,12 @@ async fn observers_see_each_leader_of_an_election() {
     let mut leaders = store.observe_election("e");
     let first = session.campaign("e", "a").await.unwrap();
     assert_eq!(soon(leaders.next()).await.unwrap().unwrap().value, "a");
-    first.proclaim("b").await.unwrap();
-    assert_eq!(soon(leaders.next()).await.unwrap().unwrap().value, "b");
+    for value in ["a", "b", "b", "a", "d"] {
+        first.proclaim(value).await.unwrap();
+    }
+    for value in ["b", "a", "d"] {
+        assert_eq!(soon(leaders.next()).await.unwrap().unwrap().value, value);
+    }
     first.release().await.unwrap();
     assert_eq!(store.election_leader("e").await.unwrap(), None);
 

@@ -160,6 +160,8 @@ async fn election_story() {
     assert_eq!(error.message(), "election: not leader");
     let error = store.election().proclaim(proclaim(None, "whose")).await.unwrap_err();
     assert_eq!(error.message(), "\"leader\" field must be provided");
+    // The observer does not report this unchanged value again.
+    store.election().campaign(campaign(second, "two")).await.unwrap();
     let again =
         store.election().campaign(campaign(second, "deux")).await.unwrap().into_inner().leader.unwrap();
     assert_eq!(again.rev, next.rev, "who leads and campaigns again changes the value");
