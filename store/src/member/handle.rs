@@ -80,6 +80,8 @@ pub(super) struct Shared {
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) stop: CancellationToken,
     draining: CancellationToken,
+    #[cfg(test)]
+    pub(super) faults: super::failover::faults::Faults,
 }
 
 /// The arguments for creating a handle.
@@ -131,6 +133,8 @@ impl Handle {
             runtime: tokio::runtime::Handle::current(),
             draining: stop.child_token(),
             stop,
+            #[cfg(test)]
+            faults: super::failover::faults::Faults::default(),
         };
         (Self { shared: Arc::new(shared), caller: Caller::Trusted }, renewals)
     }

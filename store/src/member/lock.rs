@@ -81,7 +81,8 @@ impl Handle {
     /// Returns the current leader of an election. `value` is the leader's published value, and
     /// `create_revision` is its fencing token.
     pub async fn election_leader(&self, name: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Error> {
-        Ok(wait_queue::first(self, &to_bytes(name)).await?.1)
+        let name = to_bytes(name);
+        Ok(retry_briefly(self, || wait_queue::first(self, &name)).await?.1)
     }
 
     /// Streams the [leader](Self::election_leader) of an election, and every later leader or value.

@@ -44,6 +44,8 @@ impl Handle {
         if bytes.len() > RECORD_BYTES_MAX {
             return Err(Error::TooLarge(format!("command exceeds {RECORD_BYTES_MAX} bytes")));
         }
+        #[cfg(test)]
+        self.shared.faults.write(self, command, &bytes).await?;
         let before = self.leadership_now().leader;
         let proposing = pin!(self.shared.raft.propose(bytes));
         let proposed = timed(Stage::Propose, proposing).await.map_err(|error| {

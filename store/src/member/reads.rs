@@ -24,6 +24,8 @@ impl Handle {
     /// quorum. Concurrent reads share one round.
     pub(crate) async fn read_index(&self) -> Result<(), Error> {
         self.check_running()?;
+        #[cfg(test)]
+        self.shared.faults.read()?;
         timed(Stage::ReadIndex, pin!(self.shared.raft.read_index())).await.map_err(raft_error)?;
         self.set_ready();
         Ok(())

@@ -197,10 +197,23 @@ impl fmt::Debug for Session {
 async fn keep_alive(member: &Handle, lease: LeaseId, ttl: Duration, mut renewed: Instant) {
     loop {
         sleep_until(renewed + ttl / 3).await;
+        match timeout_at(renewed + ttl, renew(member, lease)).await {
+            Ok(Some(sent)) => renewed = sent,
+            Ok(None) | Err(_) => return,
+        }
+    }
+}
+
+/// Renews a lease and returns when the successful request was sent, or `None` if the lease is gone. Even a
+/// refusal is retried, because a leader with a full disk hands over to a member that accepts the request.
+async fn renew(member: &Handle, lease: LeaseId) -> Option<Instant> {
+    let mut backoff = retry::FAILOVER.backoff();
+    loop {
         let sent = Instant::now();
-        match timeout_at(renewed + ttl, retry(|| member.lease_keep_alive(lease))).await {
-            Ok(Ok(_)) => renewed = sent,
-            Ok(Err(_)) | Err(_) => return,
+        match member.lease_keep_alive(lease).await {
+            Ok(_) => return Some(sent),
+            Err(Error::LeaseNotFound) => return None,
+            Err(_) => backoff.wait().await,
         }
     }
 }

@@ -223,10 +223,10 @@ impl QueueKey {
         mut guard: Option<&mut DeleteOnDrop>,
     ) -> Result<Revision, LockError> {
         loop {
-            let read = Range::new(KeyRange::prefix(prefix(name))).configure(|it| it.keys_only = true);
+            let read = || Range::new(KeyRange::prefix(prefix(name))).configure(|it| it.keys_only = true);
             // Read in a separate request context, so that the memory reserved for the response is released
             // before the potentially long wait.
-            let queue = in_context(Arc::default(), handle.range(read)).await?;
+            let queue = retry_briefly(handle, || in_context(Arc::default(), handle.range(read()))).await?;
             if !queue.kvs.iter().any(|kv| kv.key == self.key && kv.create_revision == self.created) {
                 return Err(LockError::Lost);
             }
@@ -308,6 +308,10 @@ async fn deletion(handle: &Handle, keys: KeyRange, after: Revision) -> Result<()
 /// Watches keys after a revision. The stream ends without an error if changes were missed, as when the member
 /// installs a snapshot, so the caller must read again.
 async fn changes_after(handle: &Handle, keys: KeyRange, after: Revision) -> Result<ChangeStream, Error> {
+    #[cfg(test)]
+    if handle.shared.faults.breaks_watch() {
+        return Ok(Box::pin(stream::empty()));
+    }
     let watch = Watch::new(keys, Revision(after.0 + 1));
     let changes = match handle.watch(watch).await {
         Err(Error::Compacted { .. }) => return Ok(Box::pin(stream::empty())),

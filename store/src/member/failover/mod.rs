@@ -7,6 +7,11 @@
 //! sent. Writing the fence key thus disables all earlier attempts. The key is created on first use, and is
 //! deleted with the session's lease.
 
+#[cfg(test)]
+pub(super) mod faults;
+#[cfg(test)]
+mod scenarios;
+
 use bytes::Bytes;
 use store_client::{
     Compare, Error, KeyRange, LeaseId, Op, OpResult, Order, Revision, Target, Txn, TxnResult,
