@@ -105,7 +105,7 @@ pub enum StateMachineError {
         detail: String,
     },
     /// There is no disk space for a snapshot. Nothing was changed, and the member keeps running. Only
-    /// [`StateMachine::checkpoint`] may return this.
+    /// [`StateMachine::checkpoint`] and [`StateMachine::prepare_restore`] may return this.
     #[error("not enough disk space for a snapshot image")]
     NoSpace,
     /// The batch needs too much memory. Nothing was changed, and it is retried as smaller batches. Only
@@ -146,6 +146,13 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Writes a consistent snapshot into the directory `into`, which does not exist yet and is on the same
     /// filesystem. Returns the snapshot's applied position.
     fn checkpoint(&self, into: &Path) -> Result<Option<Bytes>, StateMachineError>;
+
+    /// Does the part of a [`restore`](Self::restore) that needs disk space, by rewriting the received snapshot in
+    /// the directory `image`. A full disk then fails only the transfer. Must not change the state, and may run
+    /// concurrently with other calls.
+    fn prepare_restore(&self, _image: &Path) -> Result<(), StateMachineError> {
+        Ok(())
+    }
 
     /// Atomically replaces the state with the snapshot in the directory `from`, whose files may be moved or
     /// deleted. A crash must leave either the old or the new state.

@@ -128,6 +128,10 @@ impl PeerHandler for Inbound {
         }
         let image = TemporaryImage { path: images.incoming(), images };
         receive(chunks, &image, machine.work()).await?;
+        let Some(image) = machine.prepare_restore(image).await.map_err(stopped)? else {
+            tracing::warn!("not enough disk space to install a snapshot");
+            return Err(Status::resource_exhausted("not enough disk space to install the snapshot"));
+        };
         let snapshot = Snapshot { meta, snapshot: Image::Received(Arc::new(image)) };
         let raft = &self.group.consensus.raft;
         let call = raft.install_full_snapshot(convert::vote(header.vote), snapshot);

@@ -41,7 +41,7 @@ pub trait Disk: Send + Sync + 'static {
     /// Opens an existing file.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
 
-    /// Renames a file within its directory, replacing any existing target. Open handles stay valid.
+    /// Renames a file within its file system, replacing any existing target. Open handles stay valid.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file. Open handles stay valid.

@@ -192,6 +192,12 @@ pub trait Engine: Send + Sync + 'static {
     /// system. Returns the value of `key` in the checkpoint, so that the caller can identify its content.
     fn checkpoint(&self, into: &Path, key: &[u8]) -> Result<Option<Bytes>, Error>;
 
+    /// Rewrites the other engine's checkpoint in `image` in this engine's format, so that
+    /// [`restore`](Self::restore) only has to rename it. An error leaves the engine intact, but not the image.
+    fn convert(&self, _image: &Path) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Replaces the content with the checkpoint in `from`, which is consumed and may come from either engine.
     /// Atomic with respect to crashes.
     fn restore(&self, from: &Path) -> Result<(), Error>;

@@ -256,6 +256,13 @@ impl StateMachine for Machine {
         self.write_image(into)
     }
 
+    fn prepare_restore(&self, image: &Path) -> Result<(), StateMachineError> {
+        match self.engine().convert(image) {
+            Err(error) if error.is_full() => Err(StateMachineError::NoSpace),
+            result => Ok(result.map_err(ApplyError::from)?),
+        }
+    }
+
     fn restore(&self, from: &Path) -> Result<(), StateMachineError> {
         Ok(self.replace_by_image(from)?)
     }

@@ -234,6 +234,20 @@ impl Machine {
         .await
     }
 
+    /// Prepares a received image for installation. Returns `None` if the disk is full.
+    pub(crate) async fn prepare_restore(
+        &self,
+        image: TemporaryImage,
+    ) -> Result<Option<TemporaryImage>, Error> {
+        let action = "preparing a received image";
+        self.blocking(action, move |shared| match shared.machine.prepare_restore(&image.path) {
+            Ok(()) => Ok(Some(image)),
+            Err(StateMachineError::NoSpace) => Ok(None),
+            Err(error) => Err(failed(action, error)),
+        })
+        .await
+    }
+
     /// Returns the execution mode for blocking work.
     pub(super) fn work(&self) -> Work {
         self.shared.work

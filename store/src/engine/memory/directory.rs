@@ -59,6 +59,22 @@ impl Directory {
         self.write_checkpoint(content).map_err(|source| Error::new("write a checkpoint", source))
     }
 
+    /// Makes a synced checkpoint file the current one, which needs no disk space. Returns `false`, with no
+    /// effect, if there is no such file on this file system.
+    pub(super) fn adopt(&self, file: &Path) -> Result<bool, Error> {
+        let adopted = match self.disk.rename(file, &self.path.join(checkpoint::FILE)) {
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::CrossesDevices) => {
+                Ok(false)
+            }
+            renamed => renamed.and_then(|()| self.sync()).map(|()| true),
+        };
+        adopted.map_err(|source| Error::new("install an image", source))
+    }
+
+    pub(super) fn disk(&self) -> Arc<dyn Disk> {
+        self.disk.clone()
+    }
+
     fn write_checkpoint(&self, content: &Content) -> io::Result<()> {
         self.replace(checkpoint::FILE, |draft| checkpoint::write(self.disk.as_ref(), draft, content))
     }
@@ -70,6 +86,10 @@ impl Directory {
             self.remove_draft()?;
             return Err(error);
         }
+        self.sync()
+    }
+
+    fn sync(&self) -> io::Result<()> {
         // Hide the error kind, so that a failed sync is never taken for a full disk and retried (invariant S7).
         self.disk.sync_dir(&self.path).map_err(io::Error::other)
     }

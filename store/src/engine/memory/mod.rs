@@ -51,10 +51,12 @@ struct Saved {
 }
 
 impl Saved {
-    fn save(&mut self, content: &Content) -> Result<(), Error> {
-        let closed = || Error::new("write a checkpoint", "the engine is closed");
-        let directory = self.directory.as_ref().ok_or_else(closed)?;
-        let result = directory.save(content);
+    fn directory(&self) -> Result<&Directory, Error> {
+        self.directory.as_ref().ok_or_else(|| Error::new("write a checkpoint", "the engine is closed"))
+    }
+
+    fn change<T>(&mut self, change: impl FnOnce(&Directory) -> Result<T, Error>) -> Result<T, Error> {
+        let result = change(self.directory()?);
         if result.as_ref().is_err_and(|error| !error.is_full()) {
             self.directory = None;
         }
@@ -189,7 +191,7 @@ impl Engine for MemoryEngine {
         let (content, generation, bytes) = (shared.written.clone(), shared.generation, shared.written_bytes);
         drop(shared);
         if generation != saved.generation {
-            match saved.save(&content) {
+            match saved.change(|directory| directory.save(&content)) {
                 Err(error) if error.is_full() => return Ok(false),
                 result => result?,
             }
@@ -218,16 +220,32 @@ impl Engine for MemoryEngine {
         Ok(content.get(key).cloned())
     }
 
+    fn convert(&self, image: &Path) -> Result<(), Error> {
+        let file = image.join(checkpoint::FILE);
+        let Some(saved) = self.saved.as_ref().filter(|_| !file.exists()) else { return Ok(()) };
+        let disk = saved.lock().directory()?.disk();
+        let content = read_image(image)?;
+        // Remove the image first, so that the checkpoint can use its disk space.
+        fs::remove_dir_all(image)
+            .and_then(|()| fs::create_dir(image))
+            .and_then(|()| checkpoint::write(disk.as_ref(), &file, &content))
+            .map_err(|source| Error::new("convert an image", source))
+    }
+
     fn restore(&self, from: &Path) -> Result<(), Error> {
         let content = read_image(from)?;
-        // Remove the image first, so that the checkpoint can use its disk space.
-        fs::remove_dir_all(from).map_err(|source| Error::new("install an image", source))?;
+        let remove = || fs::remove_dir_all(from).map_err(|source| Error::new("install an image", source));
         let Some(saved) = &self.saved else {
+            remove()?;
             self.shared.lock().replace(content);
             return Ok(());
         };
         let mut saved = saved.lock();
-        saved.save(&content)?;
+        let is_adopted = saved.change(|directory| directory.adopt(&from.join(checkpoint::FILE)))?;
+        remove()?;
+        if !is_adopted {
+            saved.change(|directory| directory.save(&content))?;
+        }
         self.install(content, &mut saved);
         Ok(())
     }

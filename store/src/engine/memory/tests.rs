@@ -1,8 +1,9 @@
 //! Tests of the memory engine's behavior under crashes, I/O errors, full disks and corruption.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use raft::disk::{Crash, SimDisk};
+use raft::disk::{Crash, File, SimDisk};
 
 use super::*;
 use crate::engine::StorageEngine;
@@ -16,9 +17,13 @@ fn open(disk: &SimDisk) -> Result<MemoryEngine, Error> {
 
 /// Sets several keys, which span several sectors, to the same number.
 fn write(engine: &MemoryEngine, number: u8) {
+    engine.write(&batch(number)).unwrap();
+}
+
+fn batch(number: u8) -> Batch {
     let mut batch = Batch::default();
     ["a", "b", "c"].into_iter().for_each(|key| batch.put(key, vec![number; 400]));
-    engine.write(&batch).unwrap();
+    batch
 }
 
 /// Returns the number of the last `write`, or 0.
@@ -182,4 +187,71 @@ fn a_value_does_not_keep_a_larger_buffer_alive() {
     engine.write(&batch).unwrap();
     drop(batch);
     assert!(buffer.is_unique());
+}
+
+/// The real file system with a settable amount of free space.
+struct Filling(AtomicU64);
+
+impl Disk for Filling {
+    fn create_dir(&self, path: &Path) -> io::Result<()> {
+        RealDisk.create_dir(path)
+    }
+
+    fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
+        RealDisk.list(directory)
+    }
+
+    fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        RealDisk.create(path)
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        RealDisk.open(path)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        RealDisk.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        RealDisk.remove(path)
+    }
+
+    fn sync_dir(&self, directory: &Path) -> io::Result<()> {
+        RealDisk.sync_dir(directory)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        RealDisk.lock(path)
+    }
+
+    fn free_bytes(&self, _directory: &Path) -> io::Result<u64> {
+        Ok(self.0.load(Relaxed))
+    }
+}
+
+#[test]
+fn a_full_disk_can_fail_the_conversion_of_a_snapshot_but_not_its_installation() {
+    let kinds = [Some(StorageEngine::Memory), cfg!(feature = "rocksdb").then_some(StorageEngine::RocksDb)];
+    for kind in kinds.into_iter().flatten() {
+        let (scratch, disk) = (tempfile::tempdir().unwrap(), Arc::new(Filling(u64::MAX.into())));
+        let path = |name| scratch.path().join(name);
+        let source = crate::engine::open(&path("source"), Some(kind)).unwrap();
+        source.write(&batch(2)).unwrap();
+        let engine = MemoryEngine::open(disk.clone(), &path("state")).unwrap();
+        write(&engine, 1);
+        let receive = |name, free_bytes| {
+            disk.0.store(free_bytes, Relaxed);
+            source.checkpoint(&path(name), b"").unwrap();
+            engine.convert(&path(name)).map_err(|error| error.is_full())
+        };
+        assert_eq!(receive("first", 0), if kind == StorageEngine::Memory { Ok(()) } else { Err(true) });
+        assert_eq!((receive("second", u64::MAX), number(&engine)), (Ok(()), 1));
+
+        disk.0.store(0, Relaxed);
+        engine.restore(&path("second")).unwrap();
+        assert_eq!((number(&engine), path("second").exists()), (2, false));
+        engine.close().unwrap();
+        assert_eq!(number(&MemoryEngine::open(disk, &path("state")).unwrap()), 2);
+    }
 }

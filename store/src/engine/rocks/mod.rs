@@ -149,6 +149,24 @@ impl Engine for RocksEngine {
         image.get(key).map(|value| value.map(Bytes::from)).map_err(failed)
     }
 
+    fn convert(&self, image: &Path) -> Result<(), Error> {
+        let checkpoint = image.join(memory_checkpoint::FILE);
+        if !checkpoint.exists() {
+            return Ok(());
+        }
+        let failed = |source| Error::new("convert an image", source);
+        // RocksDB does not report a full disk in a recognizable way, so require room for a copy and a flush.
+        let needed = fs::metadata(&checkpoint).map_err(failed)?.len() + limits::ENGINE_FLUSH_FREE_BYTES_MIN;
+        let check_space = || match free_bytes(image)? < needed {
+            true => Err(failed(io::ErrorKind::StorageFull.into())),
+            false => Ok(()),
+        };
+        check_space()?;
+        import(&checkpoint, image).map(drop).or_else(|error| check_space().and(Err(error)))?;
+        // If the file came back after a crash, it would only waste space.
+        fs::remove_file(&checkpoint).map_err(failed)
+    }
+
     fn restore(&self, from: &Path) -> Result<(), Error> {
         let _one_at_a_time = self.restoring.lock();
         let failed = |source| Error::new("install an image", source);
@@ -156,14 +174,9 @@ impl Engine for RocksEngine {
         let generation = old.generation() + 1;
         let name = format!("db-{generation}");
         let path = self.directory.join(&name);
-        let database = if from.join(memory_checkpoint::FILE).exists() {
-            let database = import(&from.join(memory_checkpoint::FILE), &path)?;
-            fs::remove_dir_all(from).map_err(failed)?;
-            database
-        } else {
-            fs::rename(from, &path).map_err(failed)?;
-            Database::open(&path, false)?
-        };
+        self.convert(from)?;
+        fs::rename(from, &path).map_err(failed)?;
+        let database = Database::open(&path, false)?;
         set_current(&self.directory, &name).map_err(failed)?;
         self.database.store(Some(Arc::new(database)));
         old.set_replaced();
