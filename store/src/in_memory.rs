@@ -182,22 +182,45 @@ impl File for MemoryFile {
 mod tests {
     use std::time::Duration;
 
-    use store_client::{Kv, Op, Txn};
+    use store_client::{Kv, LeaseId, Op, Txn};
     use tokio::time::sleep;
 
     use super::*;
-    use crate::{Listeners, Server};
+    use crate::{Listeners, LockError, Server};
 
     /// Starts a member with the smallest quota, with or without a data directory.
-    async fn start(directory: Option<&Path>, configure: impl FnOnce(&mut Options)) -> Server {
+    async fn start(
+        directory: Option<&Path>,
+        memory: &Memory,
+        configure: impl FnOnce(&mut Options),
+    ) -> Server {
         let options = directory.map_or_else(Options::in_memory, Options::single).configure(|it| {
             (it.engine, it.in_memory_quota_bytes) = (Some(StorageEngine::Memory), IN_MEMORY_QUOTA_BYTES_MIN);
             it.free_bytes_min = 0;
         });
         // A writer thread would let paused time run ahead of it.
         let raft = raft::Environment { work: raft::Work::Inline, ..raft::Environment::default() };
-        let dependencies = Dependencies { raft, ..Dependencies::default() };
+        let dependencies = Dependencies { raft, memory: Some(memory.clone()), ..Dependencies::default() };
         Server::start_with(options.configure(configure), Listeners::default(), dependencies).await.unwrap()
+    }
+
+    fn log_bytes(memory: &Memory) -> u64 {
+        memory.disk.0.lock().values().map(|file| file.size().unwrap()).sum()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_log_is_bounded_even_if_commands_change_nothing() {
+        let memory = Memory::default();
+        let member = start(None, &memory, |_| {}).await;
+        let store = member.handle();
+        // The quota does not see these commands, because their put never runs.
+        let txn = Txn { failure: vec![Op::put("key", vec![7; 1 << 20])], ..Txn::default() };
+        for _ in 0..64 {
+            store.txn(txn.clone()).await.unwrap();
+            sleep(Duration::from_millis(10)).await;
+            let bytes = log_bytes(&memory);
+            assert!(bytes < 2 * IN_MEMORY_SIZES.log_keep_bytes, "{bytes}");
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -243,7 +266,8 @@ mod tests {
             (0, 0, None, false, true),
         ] {
             for directory in [None, Some(tempfile::tempdir().unwrap())] {
-                let server = start(directory.as_ref().map(|it| it.path()), |it| {
+                let memory = Memory::default();
+                let server = start(directory.as_ref().map(|it| it.path()), &memory, |it| {
                     (it.history_window_s, it.history_revisions) = (window_s, revisions);
                     let rule = prefix.map(|prefix| Rule { prefix: prefix.to_owned(), seconds: 86_400 });
                     it.history_retention.rules.extend(rule);
@@ -260,6 +284,11 @@ mod tests {
                     sleep(Duration::from_millis(500)).await;
                     let bytes = member.machine().engine().size_bytes();
                     assert!(bytes < IN_MEMORY_QUOTA_BYTES_MIN + (2 << 20), "{setting:?} in {directory:?}");
+                    let bytes = log_bytes(&memory);
+                    assert!(
+                        bytes < 2 * IN_MEMORY_SIZES.log_keep_bytes,
+                        "{setting:?}: a log of {bytes} bytes"
+                    );
                 }
                 assert_eq!(refused, refuses, "{setting:?} in {directory:?}");
             }
@@ -267,11 +296,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_full_member_refuses_puts_until_keys_are_deleted() {
+    async fn a_full_member_refuses_puts_leases_and_locks_until_keys_are_deleted() {
         let scratch = tempfile::tempdir().unwrap();
         for (directory, history_window_s) in [(None, 0), (None, 14_400), (Some(scratch.path()), 14_400)] {
-            let server = start(directory, |it| it.history_window_s = history_window_s).await;
+            let server =
+                start(directory, &Memory::default(), |it| it.history_window_s = history_window_s).await;
             let member = server.handle();
+            let empty = member.machine().engine().size_bytes();
+            let session = member.session(Duration::from_secs(5)).await.unwrap();
+            assert!(member.machine().engine().size_bytes() > empty, "leases count against the quota");
+            let lock = session.lock("held").await.unwrap();
             for key in 0..64 {
                 member.put(key.to_string(), vec![7; 1 << 20]).await.unwrap();
             }
@@ -281,6 +315,13 @@ mod tests {
                 sleep(Duration::from_secs(10)).await;
             }
             assert!(member.is_full());
+            assert!(matches!(member.lease_grant(LeaseId(0), 60).await, Err(store_client::Error::NoSpace(_))));
+            assert!(matches!(
+                session.lock("new").await,
+                Err(LockError::Store(store_client::Error::NoSpace(_)))
+            ));
+            assert!(!session.is_lost(), "renewals need no memory");
+            lock.release().await.unwrap();
             for key in 0..32 {
                 assert!(member.delete(key.to_string()).await.unwrap());
             }

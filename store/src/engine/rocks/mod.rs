@@ -265,6 +265,24 @@ mod tests {
     use super::super::FRONT_BYTES;
     use super::*;
 
+    /// Retention settings and full disks change what is stored and when it is flushed, but not this bound.
+    #[test]
+    fn memory_is_bounded_without_flushes_or_deletions() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path()).unwrap();
+        // A memtable may exceed its size by one write and one arena block.
+        let bytes_max =
+            limits::ENGINE_MEMTABLES_MAX as usize * (limits::ENGINE_BLOB_MEMTABLE_BYTES + (4 << 20));
+        for sequence in 0..160_u64 {
+            let mut batch = Batch::default();
+            let key = [&[super::super::VERSIONS][..], &super::super::GROUP_END, &(!sequence).to_be_bytes()];
+            batch.put(key.concat(), vec![7; 1 << 20]);
+            engine.write(&batch).unwrap();
+            let bytes = engine.database().unwrap().bytes("rocksdb.cur-size-all-mem-tables");
+            assert!(bytes < bytes_max as u64, "{bytes} after {sequence} MiB");
+        }
+    }
+
     #[test]
     fn the_deletion_count_survives_a_restart() {
         let directory = tempfile::tempdir().unwrap();
