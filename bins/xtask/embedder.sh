@@ -22,6 +22,7 @@ for archive in "$target"/package/*.crate; do
 	sed -i -E 's|^package = "(kontiki-.*)"$|&\npath = "../\1"|' "$directory/Cargo.toml"
 done
 cp -r tests/embedder/src "$staging/embedder/"
+install -D -m 644 tests/harness/src/check/linear.rs "$staging/harness/src/check/linear.rs"
 sed 's|"../../control-plane"|"../kontiki"|' tests/embedder/Cargo.toml >"$staging/embedder/Cargo.toml"
 
 # Cargo detects changes by modification time, which is constant in packages. Copy only the changed files, with

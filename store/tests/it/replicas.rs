@@ -1,24 +1,21 @@
 //! Tests how clusters form and how members rejoin, above all with [`Replicas`].
 
-#[path = "../../../tests/harness/src/check/linear.rs"]
-mod linear;
+#[path = "../../../tests/embedder/src/replicas/faults.rs"]
+mod external;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
 use parking_lot::Mutex;
 use store::{CancellationToken, ClusterState, Error, Handle, Options, Peer, Replicas, Restore, Server};
 use store_client::testing::DEADLINE;
-use store_client::{Kv, Op, Txn};
 use tokio::time::timeout;
 
-use self::linear::{Model, Timed, Verdict};
-use crate::cluster::{put_with_retries, retry, wait_for};
+use crate::cluster::{put_with_retries, retry};
 
 crate::engines::also_on_memory_engine! {
     a_wiped_majority_waits_until_the_survivor_is_restored,
@@ -98,11 +95,6 @@ impl Set {
             self.stop([at]).await;
             fs::remove_dir_all(self.path(at)).unwrap();
         }
-    }
-
-    async fn leader(&self) -> usize {
-        let leads = |(at, server): (&usize, &Server)| server.handle().leadership_now().is_self.then_some(*at);
-        wait_for("a leader", || self.servers.lock().iter().find_map(leads)).await
     }
 
     /// Asserts that none of these replicas starts or creates a member.
@@ -356,145 +348,9 @@ async fn a_restored_directory_opens_with_the_defaults_of_the_library_and_of_the_
     }
 }
 
-/// A register whose state is its value and the revision that wrote it. 0 stands for no value.
-struct Register;
-
-#[derive(Clone, Copy, Debug)]
-enum Call {
-    Put { value: u64, revision: i64 },
-    Get { value: u64, revision: i64 },
-}
-
-impl Model for Register {
-    type State = (u64, i64);
-    type Call = Call;
-
-    fn initial(&self) -> (u64, i64) {
-        (0, 0)
-    }
-
-    fn step(&self, state: &(u64, i64), call: &Call) -> Option<(u64, i64)> {
-        match *call {
-            Call::Put { value, revision } => (revision > state.1).then_some((value, revision)),
-            Call::Get { value, revision } => ((value, revision) == *state).then_some(*state),
-        }
-    }
-}
-
-/// Clients that read and write the register through all running replicas.
-#[derive(Default)]
-struct Load {
-    /// A logical clock. The time at which a write begins is also its value.
-    clock: AtomicU64,
-    history: Mutex<Vec<Timed<Call>>>,
-    /// The values of the writes with an unknown outcome.
-    unknown: Mutex<Vec<u64>>,
-}
-
-impl Load {
-    /// Runs `fault` under load, and then waits for further responses.
-    async fn during(&self, set: &Set, fault: impl Future<Output = ()>) {
-        let is_done = AtomicBool::new(false);
-        let client = async |number: usize| {
-            // The pace bounds the history.
-            let mut pace = tokio::time::interval(Duration::from_millis(20));
-            pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-            while !is_done.load(SeqCst) {
-                pace.tick().await;
-                let store = set.servers.lock().get(&(number % 3)).map(Server::handle);
-                if let Some(store) = store {
-                    self.call(&store, number < 3).await;
-                }
-            }
-        };
-        let fault = async {
-            self.progress().await;
-            fault.await;
-            self.progress().await;
-            is_done.store(true, SeqCst);
-        };
-        join(join_all((0..6).map(client)), fault).await;
-    }
-
-    async fn progress(&self) {
-        let enough = self.history.lock().len() + 30;
-        wait_for("responses", || (self.history.lock().len() >= enough).then_some(())).await;
-    }
-
-    async fn call(&self, store: &Handle, writes: bool) {
-        let invoked = self.clock.fetch_add(1, SeqCst) + 1;
-        let call = if writes {
-            // The second key reveals a lost write even after the register was overwritten.
-            let success =
-                vec![Op::put("register", invoked.to_string()), Op::put(format!("put/{invoked}"), "")];
-            match store.txn(Txn { success, ..Txn::default() }).await {
-                Ok(done) => Call::Put { value: invoked, revision: done.revision.0 },
-                Err(_) => return self.unknown.lock().push(invoked),
-            }
-        } else {
-            match store.get("register").await {
-                Ok(None) => Call::Get { value: 0, revision: 0 },
-                Ok(Some(kv)) => Call::Get {
-                    value: str::from_utf8(&kv.value).unwrap().parse().unwrap(),
-                    revision: kv.mod_revision.0,
-                },
-                Err(_) => return,
-            }
-        };
-        let returned = Some(self.clock.fetch_add(1, SeqCst) + 1);
-        self.history.lock().push(Timed { invoked, returned, call });
-    }
-
-    async fn check(self, store: &Handle) {
-        let kvs = retry(|| store.get_prefix("put/")).await.kvs;
-        let applied: BTreeMap<_, _> = kvs.into_iter().map(|kv| (kv.key, kv.mod_revision.0)).collect();
-        let revision_of = |value: u64| applied.get(format!("put/{value}").as_bytes()).copied();
-        let mut history = self.history.into_inner();
-        for timed in &history {
-            if let Call::Put { value, revision } = timed.call {
-                assert_eq!(revision_of(value), Some(revision), "an acknowledged write was lost");
-            }
-        }
-        history.extend(self.unknown.into_inner().into_iter().filter_map(|value| {
-            let call = Call::Put { value, revision: revision_of(value)? };
-            Some(Timed { invoked: value, returned: None, call })
-        }));
-        assert_eq!(linear::check(&Register, &history, 10_000_000), Verdict::Linearizable);
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_are_linearizable_through_leader_stops_restarts_a_wiped_disk_and_a_restore() {
-    let (set, load) = (Set::new(3).formed().await, Load::default());
-    let faults = async {
-        for _ in 0..2 {
-            let leader = set.leader().await;
-            drop(set.servers.lock().remove(&leader));
-            set.leader().await;
-            load.progress().await;
-            set.start([leader]).await;
-        }
-        for at in 0..3 {
-            set.stop([at]).await;
-            set.start([at]).await;
-        }
-        let leader = set.leader().await;
-        set.wipe([leader]).await;
-        set.start([leader]).await;
-    };
-    load.during(&set, faults).await;
-
-    // A restore discards later writes, so there is no load from the backup until the restore.
-    let restore = Restore::new(set.path("backup"));
-    set.handle(0).backup(&restore.source).await.unwrap();
-    set.wipe(0..3).await;
-    set.replicas.restore(&restore, set.options(1)).await.unwrap();
-    set.start(0..3).await;
-    load.during(&set, async {
-        set.stop([1]).await;
-        set.start([1]).await;
-    })
-    .await;
-    set.check().await;
-    load.check(&set.handle(2)).await;
+    let set = Set::new(3);
+    let options = |at| set.options(at);
+    external::survive_faults(&set.replicas, &options, &set.path("backup")).await;
 }

@@ -20,6 +20,7 @@ use kontiki::{
     api::Reason,
     k8s_openapi::api::core::v1::{Node, Pod, Secret},
     serde_json::json,
+    store,
     testing::Cluster,
 };
 use kube::{
@@ -50,7 +51,7 @@ fn main() -> Result {
         };
     // Run the simulation first, because it starts a child process that runs `main` again up to this point.
     check("simulation", &simulation::the_controller_survives_one_seed);
-    check("replicas", &replicas::three_replicas_keep_their_data);
+    check("replicas", &replicas::three_replicas_are_linearizable);
     process::record_logs();
     check("failover", &plugins_work_and_fail_over);
     {
