@@ -190,7 +190,7 @@ pub use environment::{Dial, Environment, ObservedEntry, ObservedVote, Observer, 
 pub use error::Error;
 pub use member::{Leadership, Member, MemberId, Proposed, Status};
 pub use metrics::Metrics;
-pub use network::{PeerTls, Service};
+pub use network::{CertificateFilter, PeerTls, Service};
 pub use node::{Handle, Node};
 pub use options::Options;
 pub use state_machine::{Batch, CommandBytes, Committed, LogIndex, StateMachine, StateMachineError, Term};

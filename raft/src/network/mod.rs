@@ -8,7 +8,10 @@ mod peers;
 mod service;
 mod suspicion;
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
+use rustls::CertificateError;
 use tls_verifier::{Roots, Trust};
 use tokio::time::Instant;
 
@@ -31,6 +34,35 @@ pub struct PeerTls {
     pub key_pem: Vec<u8>,
     /// Accepts any certificate from a peer, so connections are encrypted but not authenticated.
     pub insecure_skip_verify: bool,
+    /// Further restricts the peers that this member connects to. `None` accepts any valid certificate.
+    pub filter: Option<CertificateFilter>,
+}
+
+/// Decides whether a valid certificate belongs to a member. A filter equals only its own clones.
+#[derive(Clone)]
+pub struct CertificateFilter(Arc<Accepts>);
+
+type Accepts = dyn Fn(&[u8]) -> bool + Send + Sync;
+
+impl CertificateFilter {
+    /// Creates a filter from a function that receives the DER-encoded certificate.
+    pub fn new(accepts: impl Fn(&[u8]) -> bool + Send + Sync + 'static) -> Self {
+        Self(Arc::new(accepts))
+    }
+}
+
+impl PartialEq for CertificateFilter {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for CertificateFilter {}
+
+impl std::fmt::Debug for CertificateFilter {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("CertificateFilter")
+    }
 }
 
 impl PeerTls {
@@ -42,9 +74,15 @@ impl PeerTls {
         if self.insecure_skip_verify {
             return Trust::insecure();
         }
-        let roots = Roots::from_pem(&self.ca_pem);
+        let (roots, filter) = (Roots::from_pem(&self.ca_pem), self.filter.clone());
         Trust::custom(move |presented| {
-            presented.verify(&roots).inspect_err(|error| {
+            let verified = presented.verify(&roots).and_then(|()| {
+                match filter.as_ref().is_none_or(|filter| (filter.0)(presented.certificate)) {
+                    true => Ok(()),
+                    false => Err(CertificateError::ApplicationVerificationFailure.into()),
+                }
+            });
+            verified.inspect_err(|error| {
                 let mut last = LAST_WARNING.lock();
                 if last.is_none_or(|last| last.elapsed() >= CERTIFICATE_WARNING_INTERVAL) {
                     *last = Some(Instant::now());

@@ -4,9 +4,12 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use raft::PeerTls;
+use http_client::tls::Leaf;
+use raft::{CertificateFilter, PeerTls};
+use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
 
+use crate::x509::{common_name, has_dns_name};
 use crate::{Error, data_dir, private_files};
 
 /// Certificates and keys of one side of a connection, all as PEM.
@@ -26,7 +29,8 @@ pub struct Tls {
     pub ca_pem: Option<String>,
     /// Certificate revocation lists for client certificates.
     pub crl_pem: Option<String>,
-    /// Further restricts which clients with a valid certificate may connect.
+    /// Further restricts which clients with a valid certificate may connect. For peers, it also applies to the
+    /// connections that this member opens.
     pub allowed_clients: AllowedClients,
     /// The source files, which are reloaded when they change. `None` if the PEM data was provided directly.
     pub files: Option<TlsFiles>,
@@ -68,6 +72,20 @@ pub struct AllowedClients {
     pub common_names: Vec<String>,
     /// Allows clients whose certificate is valid for one of these host names or addresses.
     pub hosts: Vec<String>,
+}
+
+impl AllowedClients {
+    /// Whether a DER-encoded certificate has an allowed name.
+    pub(crate) fn allows(&self, certificate: &[u8]) -> bool {
+        let has_host = |host: &String| match ServerName::try_from(host.as_str()) {
+            Ok(host) => Leaf::parse(certificate).is_ok_and(|leaf| leaf.verify_name(&host).is_ok()),
+            // As in Go, a wildcard is not expanded: it matches certificates that have the same wildcard.
+            Err(_) => has_dns_name(certificate, host),
+        };
+        *self == Self::default()
+            || common_name(certificate).is_some_and(|name| self.common_names.contains(&name))
+            || self.hosts.iter().any(has_host)
+    }
 }
 
 impl std::fmt::Debug for Tls {
@@ -152,11 +170,13 @@ impl Tls {
     pub(crate) fn for_peers(&self) -> PeerTls {
         let own = || (self.cert_pem.clone(), self.key_pem.clone());
         let (cert_pem, key_pem) = self.outgoing_pem.clone().unwrap_or_else(own);
+        let allowed = self.allowed_clients.clone();
         PeerTls {
             ca_pem: self.ca_pem.clone().unwrap_or_default().into_bytes(),
             cert_pem: cert_pem.into_bytes(),
             key_pem: key_pem.into_bytes(),
             insecure_skip_verify: self.is_insecure && self.ca_pem.is_none(),
+            filter: Some(CertificateFilter::new(move |certificate| allowed.allows(certificate))),
         }
     }
 }

@@ -219,6 +219,7 @@ pub fn our_keys() -> PeerTls {
         cert_pem: include_bytes!("keys/ours-cert.pem").to_vec(),
         key_pem: include_bytes!("keys/ours-key.pem").to_vec(),
         insecure_skip_verify: false,
+        filter: None,
     }
 }
 
@@ -229,6 +230,7 @@ pub fn foreign_keys() -> PeerTls {
         cert_pem: include_bytes!("keys/theirs-cert.pem").to_vec(),
         key_pem: include_bytes!("keys/theirs-key.pem").to_vec(),
         insecure_skip_verify: false,
+        filter: None,
     }
 }
 

@@ -305,11 +305,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_insecure_peers_accept_an_unknown_certificate() {
+    async fn peers_connect_only_to_trusted_and_allowed_certificates() {
         let generated = || Tls::insecure_self_signed().unwrap();
-        let certificates = Certificates::new(&generated(), &TlsVersions::default()).unwrap();
+        let server = generated();
+        let certificates = Certificates::new(&server, &TlsVersions::default()).unwrap();
+        let allowing = |host: &str| {
+            let mut tls = Tls { ca_pem: Some(server.cert_pem.clone()), ..generated() };
+            tls.allowed_clients.hosts = vec![host.to_owned()];
+            tls
+        };
         for (tls, expected) in [
             (generated(), true),
+            (allowing("localhost"), true),
+            (allowing("other.example"), false),
             (Tls { is_insecure: false, ..generated() }, false),
             (Tls { ca_pem: Some(generated().cert_pem), ..generated() }, false),
         ] {

@@ -1,31 +1,18 @@
 //! Restricts the names in client certificates.
 
-use http_client::tls::{ClientVerifier, Leaf};
+use http_client::tls::ClientVerifier;
 use rustls::pki_types::ServerName;
 
 use crate::options::AllowedClients;
-use crate::x509::{common_name, has_dns_name};
 
 /// Makes `verifier` reject certificates that do not match the allowlist `allowed`.
 pub(crate) fn restrict(verifier: ClientVerifier, allowed: &AllowedClients) -> Result<ClientVerifier, String> {
-    if *allowed == AllowedClients::default() {
-        return Ok(verifier);
+    let is_invalid = |host: &&String| !host.starts_with("*.") && ServerName::try_from(host.as_str()).is_err();
+    if let Some(host) = allowed.hosts.iter().find(is_invalid) {
+        return Err(format!("{host:?} is neither a host name nor an IP address"));
     }
-    let host = |host: &String| {
-        ServerName::try_from(host.clone())
-            .map_err(|_| format!("{host:?} is neither a host name nor an IP address"))
-    };
-    // As in Go, a wildcard is not expanded: it matches certificates that have the same wildcard.
-    let (wildcards, hosts): (Vec<_>, Vec<_>) =
-        allowed.hosts.iter().cloned().partition(|host| host.starts_with("*."));
-    let hosts: Vec<_> = hosts.iter().map(host).collect::<Result<_, _>>()?;
-    let common_names = allowed.common_names.clone();
-    Ok(verifier.with_filter(move |certificate| {
-        let has_host = |leaf: Leaf<'_>| hosts.iter().any(|host| leaf.verify_name(host).is_ok());
-        common_name(certificate).is_some_and(|name| common_names.contains(&name))
-            || wildcards.iter().any(|wildcard| has_dns_name(certificate, wildcard))
-            || Leaf::parse(certificate).is_ok_and(has_host)
-    }))
+    let allowed = allowed.clone();
+    Ok(verifier.with_filter(move |certificate| allowed.allows(certificate)))
 }
 
 #[cfg(test)]
