@@ -5,6 +5,7 @@ use std::path::Path;
 
 use clap::{CommandFactory, FromArgMatches};
 use serde_json::Value;
+use serde_saphyr::options::DuplicateKeyPolicy;
 use store::Error;
 
 use super::{Flags, advertised_address, refuse, urls};
@@ -25,11 +26,10 @@ const DURATIONS: [&str; 6] = [
 ];
 
 /// TLS fields whose flag has a different name, as (section, field, flag).
-const RENAMED: [(&str, &str, &str); 6] = [
+const RENAMED: [(&str, &str, &str); 5] = [
     ("client-transport-security", "allowed-cn", "client-cert-allowed-cn"),
     ("client-transport-security", "crl-file", "client-crl-file"),
     ("client-transport-security", "allowed-hostname", "client-cert-allowed-hostname"),
-    ("client-transport-security", "skip-client-san-verification", "peer-skip-client-san-verification"),
     ("peer-transport-security", "allowed-cn", "peer-cert-allowed-cn"),
     ("peer-transport-security", "allowed-hostname", "peer-cert-allowed-hostname"),
 ];
@@ -77,7 +77,12 @@ struct Content {
 
 /// Converts a configuration file to command-line arguments.
 fn arguments(text: &str) -> Result<Content, String> {
-    let file: Value = serde_saphyr::from_str(text).map_err(|error| error.to_string())?;
+    let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
+    let file: Value =
+        serde_saphyr::from_str_with_options(text, options).map_err(|error| error.to_string())?;
+    if file.is_null() {
+        return Ok(Content::default());
+    }
     let Value::Object(file) = file else { return Err("expected a YAML mapping of flags".to_owned()) };
     let command = <Arguments as clap::CommandFactory>::command();
     let (mut arguments, mut unknown_keys) = (Vec::new(), Vec::new());
@@ -85,6 +90,8 @@ fn arguments(text: &str) -> Result<Content, String> {
         let Some((group, prefix)) = TLS_TABLES.iter().find(|(group, _)| *group == key) else {
             match key.as_str() {
                 "config-file" => return Err("config-file cannot be nested".to_owned()),
+                // Discovery must be refused. Otherwise, each member would bootstrap its own cluster.
+                "discovery-config" => arguments.extend(argument("discovery-token", value["token"].clone())?),
                 _ if is_flag(&command, &key) => arguments.extend(argument(&key, value)?),
                 _ => unknown_keys.push(key),
             }
@@ -98,6 +105,10 @@ fn arguments(text: &str) -> Result<Content, String> {
             }
         };
         for (field, value) in fields {
+            // The addresses of clients are never compared with their certificates.
+            if prefix.is_empty() && field == "skip-client-san-verification" {
+                continue;
+            }
             let renamed = RENAMED.iter().find(|(of, from, _)| of == group && *from == field);
             let flag = renamed.map_or_else(|| format!("{prefix}{field}"), |(_, _, flag)| (*flag).to_owned());
             // Convert unknown TLS fields to flags too, so that parsing fails. Ignoring a misspelled access
@@ -292,5 +303,23 @@ tls-max-version: 'TLS1.3'
         let flags = written(text).unwrap();
         assert_eq!(flags.client_cert_allowed_cn, ["a", "b"]);
         assert_eq!(flags.options().unwrap().auth_token, store::TokenKind::Disabled);
+    }
+
+    #[test]
+    fn files_that_etcd_accepts_are_accepted() {
+        let skips = "client-transport-security: {skip-client-san-verification: true}\n\
+                     peer-transport-security: {skip-client-san-verification: true}";
+        for (text, name) in
+            [("", "default"), ("# name: a\n", "default"), ("name: a\nname: b", "b"), (skips, "default")]
+        {
+            assert_eq!(written(text).unwrap().name, name, "{text}");
+        }
+    }
+
+    #[test]
+    fn discovery_is_refused() {
+        let flags = written("discovery-config: {token: t, client: {endpoints: ['http://d:2379']}}").unwrap();
+        assert!(flags.ignored.check().is_err());
+        written("discovery-config: {token: ''}").unwrap().ignored.check().unwrap();
     }
 }

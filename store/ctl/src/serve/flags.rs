@@ -261,13 +261,13 @@ impl Flags {
 
     /// Converts `--log-level` to a tracing filter.
     pub fn log_filter(&self) -> String {
-        match self.log_level.as_str() {
+        match self.log_level.to_ascii_lowercase().as_str() {
             // These etcd levels are more severe than `error`, which is tracing's highest.
             "panic" | "fatal" | "dpanic" => format!("error,{RAFT_LOG_FILTER}"),
             // openraft logs enough to fill a disk, so its logs must be enabled explicitly, as in
             // `debug,openraft=debug`.
             level @ ("debug" | "info" | "warn" | "error") => format!("{level},{RAFT_LOG_FILTER}"),
-            other => other.to_owned(),
+            _ => self.log_level.clone(),
         }
     }
 
@@ -352,9 +352,11 @@ impl Flags {
         options.keepalive_interval_ms = milliseconds(self.grpc_keepalive_interval);
         options.keepalive_timeout_ms = milliseconds(self.grpc_keepalive_timeout);
         options.warning_apply_duration_ms = milliseconds(self.warning_apply_duration);
-        options.warning_unary_request_duration_ms = milliseconds(self.warning_unary_request_duration);
+        if !self.warning_unary_request_duration.is_zero() {
+            options.warning_unary_request_duration_ms = milliseconds(self.warning_unary_request_duration);
+        }
         options.progress_notify_interval_ms = milliseconds(self.watch_progress_notify_interval);
-        options.hash_check_interval_s = self.corrupt_check_time.as_secs();
+        options.hash_check_interval_s = whole_seconds(self.corrupt_check_time);
         options.upgrade_delay_s = self.upgrade_delay.as_secs();
         Ok(options)
     }
@@ -525,7 +527,7 @@ pub(crate) fn initial_members(
         return Ok(BTreeMap::from([(name.to_owned(), urls::normalize(url))]));
     }
     let mut members = BTreeMap::new();
-    for member in list {
+    for member in list.iter().filter(|member| !member.is_empty()) {
         let (name, url) = member.split_once('=').ok_or_else(|| MalformedMember::Unnamed(member.clone()))?;
         let (name, url) = (name.trim(), urls::normalize(url));
         if members.insert(name.to_owned(), url.clone()).is_some_and(|earlier| earlier != url) {
@@ -537,6 +539,11 @@ pub(crate) fn initial_members(
 
 fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Rounds up, because zero would disable the setting.
+fn whole_seconds(duration: Duration) -> u64 {
+    milliseconds(duration).div_ceil(1000)
 }
 
 /// Parses an etcd TLS version name. An empty string selects `default`.
@@ -609,9 +616,7 @@ fn seconds(text: &str) -> Result<u64, Error> {
     let hours = text.parse::<u64>().ok().map(|hours| hours.checked_mul(3600));
     let read = hours.map(|seconds| seconds.ok_or_else(|| format!("{text} hours is out of range")));
     let read = read.unwrap_or_else(|| {
-        go_duration::parse_with_days(text)
-            .map(|duration| duration.as_secs())
-            .map_err(|error| error.to_string())
+        go_duration::parse_with_days(text).map(whole_seconds).map_err(|error| error.to_string())
     });
     read.map_err(|detail| refuse("auto-compaction-retention", &detail))
 }
@@ -715,6 +720,7 @@ mod tests {
             (["--listen-metrics-urls= HTTPS://127.0.0.1:2381"], "listen-metrics-urls"),
             (["--listen-client-urls=https://127.0.0.1:2379"], "listen-client-urls"),
             (["--listen-client-urls=http://0.0.0.0:2379"], "advertise-client-urls"),
+            (["--advertise-client-urls=http://:2379"], "advertise-client-urls"),
             (["--tls-min-version=TLS1.1"], "tls-min-version"),
         ] {
             assert!(matches!(options(&arguments), Err(Error::Options { option, .. }) if option == expect));
@@ -806,5 +812,17 @@ mod tests {
         assert!(matches!(options(&[&name]), Err(Error::Options { option: "data-dir", .. })));
         std::fs::create_dir(scratch.path().join("a.kontiki")).unwrap();
         options(&[&name]).unwrap();
+    }
+
+    #[test]
+    fn unusual_values_mean_the_same_as_in_etcd() {
+        let line = "kontiki-store --initial-cluster=default=http://localhost:2380, --quota-backend-bytes -1 \
+                    --log-level=INFO --warning-unary-request-duration=0s --corrupt-check-time=500ms \
+                    --auto-compaction-retention=500ms";
+        let flags = <Command as clap::Parser>::try_parse_from(line.split(' ')).unwrap().flags;
+        assert_eq!(flags.log_filter(), format!("info,{RAFT_LOG_FILTER}"));
+        let found = flags.options().unwrap();
+        assert_eq!((found.members.len(), found.warning_unary_request_duration_ms), (1, 300));
+        assert_eq!((found.hash_check_interval_s, found.history_window_s), (1, 1));
     }
 }

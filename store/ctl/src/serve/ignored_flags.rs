@@ -178,7 +178,7 @@ impl clap::Args for IgnoredFlags {
     fn augment_args(command: Command) -> Command {
         ROWS.iter().flat_map(names).fold(command, |command, name| {
             let arg = Arg::new(name).long(name).hide(true).num_args(0..=1).default_missing_value("true");
-            command.arg(arg)
+            command.arg(arg.allow_negative_numbers(true))
         })
     }
 

@@ -32,7 +32,7 @@ pub fn parse(flag: &'static str, urls: &[impl AsRef<str>]) -> Result<Vec<String>
     for url in urls.iter().map(|url| normalize(url.as_ref())).filter(|url| !url.is_empty()) {
         let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
         let port = host.filter(|host| !host.contains('/')).and_then(|host| host.rsplit_once(':'));
-        if port.is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
+        if port.is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err()) {
             return Err(refuse(flag, &format!("{url} is neither http://HOST:PORT nor https://HOST:PORT")));
         }
         if !parsed.contains(&url) {
