@@ -69,6 +69,9 @@ async fn a_member_reports_its_health() {
     ] {
         assert!(metrics.contains(line), "{line} in {metrics}");
     }
+    for check in ["OPTIONS /", "OPTIONS /health"] {
+        assert_eq!(http_request(address, check).await.0, OK, "{check}");
+    }
     assert_eq!(http_request(address, "POST /health").await.0, "HTTP/1.1 405 Method Not Allowed");
     server.stop().await.unwrap();
 }

@@ -51,8 +51,11 @@ pub enum Port {
 pub fn add(router: AxumRouter, handle: &Handle, calls: &Arc<Calls>, port: Port) -> AxumRouter {
     const PATHS: [&str; 7] =
         ["/health", "/livez", "/livez/{check}", "/readyz", "/readyz/{check}", "/version", "/metrics"];
-    let router = router.fallback_service(service_fn(|request| {
-        std::future::ready(Ok::<_, Infallible>(unknown_path(&request)))
+    let member = handle.clone();
+    let router = router.fallback_service(service_fn(move |request: Request<AxumBody>| {
+        let response =
+            answer_options(&member, port, request.method()).unwrap_or_else(|| unknown_path(&request));
+        std::future::ready(Ok::<_, Infallible>(response))
     }));
     PATHS.into_iter().fold(router, |router, path| {
         let (handle, calls) = (handle.clone(), calls.clone());
@@ -79,8 +82,10 @@ pub fn add_for_peers(router: AxumRouter, handle: &Handle) -> AxumRouter {
 }
 
 async fn serve(handle: &Handle, calls: &Calls, port: Port, request: &Parts) -> Response<AxumBody> {
-    if let Some(refused) = refuse_method(&request.method) {
-        return refused;
+    if let Some(response) =
+        answer_options(handle, port, &request.method).or_else(|| refuse_method(&request.method))
+    {
+        return response;
     }
     let query = request.uri.query().unwrap_or_default();
     let verbose = query.split('&').any(|pair| pair == "verbose" || pair.starts_with("verbose="));
@@ -116,6 +121,14 @@ async fn serve(handle: &Handle, calls: &Calls, port: Port, request: &Parts) -> R
             respond(StatusCode::OK, format.content_type(), metrics::text(handle, calls, format))
         }
     }
+}
+
+/// Returns the response to `OPTIONS` on the client port, which is the default health check of HAProxy.
+fn answer_options(handle: &Handle, port: Port, method: &Method) -> Option<Response<AxumBody>> {
+    (port == Port::Clients && method == Method::OPTIONS).then(|| {
+        let is_serving = handle.is_ready() && !handle.is_stopped();
+        text(if is_serving { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, String::new())
+    })
 }
 
 /// Returns the error response for any method but GET and HEAD.
