@@ -587,7 +587,8 @@ pub const AUTH_ATTEMPTS: u32 = 4;
 /// How long a request waits for this member to apply a pending change to users or roles.
 pub const AUTH_CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Timeout for proposing a disk space alarm, after which the disk is checked again.
+/// Timeout for proposing a disk space alarm, after which the disk is checked again, and for telling peers that
+/// a corruption alarm was disarmed.
 pub const ALARM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Tokio's event interval: the number of scheduler ticks between polls for I/O and timers under load. A

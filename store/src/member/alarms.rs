@@ -55,7 +55,7 @@ impl Maintenance<'_> {
         self.member.read_index().await?;
         let replicated = self.member.machine().alarms();
         let concerned = replicated.iter().filter(|raised| (raised.member, raised.kind) == (member, kind));
-        let mut ended = kind == CORRUPT && self.member.shared.findings.forget(MemberId(member));
+        let mut ended = kind == CORRUPT && self.forget_corrupt(MemberId(member)).await;
         for raised in concerned {
             self.set_alarm(*raised, false).await?;
             ended = true;

@@ -17,12 +17,12 @@ crate::engines::also_on_memory_engine! {
 
 const NO_SPACE: i32 = pb::AlarmType::Nospace as i32;
 
-async fn connect(url: &str) -> Channel {
+pub async fn connect(url: &str) -> Channel {
     Channel::from_shared(url.to_owned()).unwrap().connect().await.unwrap()
 }
 
 /// Sends an alarm request and returns the (member ID, alarm type) pairs.
-async fn alarm(channel: &Channel, action: AlarmAction, member_id: u64, alarm: i32) -> Vec<(u64, i32)> {
+pub async fn alarm(channel: &Channel, action: AlarmAction, member_id: u64, alarm: i32) -> Vec<(u64, i32)> {
     let mut client = pb::maintenance_client::MaintenanceClient::new(channel.clone());
     let request = pb::AlarmRequest { action: action.into(), member_id, alarm };
     let response = client.alarm(request).await.unwrap().into_inner();

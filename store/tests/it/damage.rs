@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use proto::etcd::etcdserverpb::{AlarmType, alarm_request::AlarmAction};
+use proto::store::{VerdictRequest, members_client::MembersClient};
 use raft::{Member, MemberId};
 use store::engine::{self, Batch};
 use store::mvcc::layout::{self, Version};
@@ -13,6 +15,7 @@ use store_client::testing::{DEADLINE, put};
 use store_client::{Error as Refusal, KeyRange, Kv, Op, Range, Txn};
 use tokio_util::sync::CancellationToken;
 
+use crate::alarms::{alarm, connect};
 use crate::cluster::{Cluster, put_with_retries, retry, wait_for};
 use crate::single::{quick, restart};
 
@@ -409,4 +412,21 @@ async fn falsify(options: &Options, revision: i64) {
     batch.put(layout::version_key(b"k", revision).freeze(), wrong.encode());
     engine.write(&batch).unwrap();
     assert!(engine.flush().unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_alarm_for_an_outvoted_member_is_disarmed_on_all_members() {
+    let cluster = Cluster::start_with(|options| options.configure(|it| it.hash_check_interval_s = 0)).await;
+    let (a, b) = (cluster.handle("a"), cluster.handle("b"));
+    let id = cluster.handle("c").member_id();
+    for name in ["a", "b"] {
+        cluster.handle(name).ready().await.unwrap();
+        let verdict =
+            VerdictRequest { cluster_id: a.cluster_id(), corrupt: vec![id.0], ..Default::default() };
+        MembersClient::new(connect(&cluster.options[name].peer_url).await).verdict(verdict).await.unwrap();
+    }
+    assert_eq!(b.maintenance().corrupt_members(), [id]);
+    let channel = connect(&format!("http://{}", cluster.options["a"].listen_client[0])).await;
+    alarm(&channel, AlarmAction::Deactivate, id.0, AlarmType::Corrupt.into()).await;
+    assert!(a.maintenance().corrupt_members().is_empty() && b.maintenance().corrupt_members().is_empty());
 }

@@ -21,7 +21,7 @@ use tokio::time::{Duration, Instant};
 
 use super::super::{Handle, Maintenance, run_blocking};
 use crate::Error;
-use crate::limits::{HASH_CHECK_FIRST, HASH_CHECK_TIMEOUT};
+use crate::limits::{ALARM_TIMEOUT, HASH_CHECK_FIRST, HASH_CHECK_TIMEOUT};
 use crate::mvcc::{self, Revisions};
 
 /// The result of a corruption check.
@@ -52,7 +52,7 @@ impl Findings {
     }
 
     /// Clears a member's corrupt status until the next check. Returns whether it was set.
-    pub fn forget(&self, id: MemberId) -> bool {
+    fn forget(&self, id: MemberId) -> bool {
         let corrupt = &mut self.0.lock().corrupt;
         let before = corrupt.len();
         corrupt.retain(|other| *other != id);
@@ -69,6 +69,22 @@ impl Maintenance<'_> {
         }
         let members = self.member.raft().status().members;
         found.into_iter().filter(|id| members.contains_key(id)).collect()
+    }
+
+    /// Clears a member's corrupt status on all reachable members, until the next check. Returns whether it was
+    /// set.
+    pub(crate) async fn forget_corrupt(self, id: MemberId) -> bool {
+        if !self.member.shared.findings.forget(id) {
+            return false;
+        }
+        let verdict = Verdict { hash: None, corrupt: self.corrupt_members() };
+        let (members, revisions) = (self.member.raft().status().members, self.member.machine().revisions());
+        let others = members.iter().filter(|(other, _)| **other != self.member.member_id());
+        let urls: Vec<_> = others.map(|(_, (other, _))| other.peer_url.clone()).collect();
+        let sent = join_all(urls.iter().map(|url| send_verdict(self.member, url, revisions, &verdict)));
+        // The corrupt member is usually down, and may never respond.
+        let _in_time = tokio::time::timeout(ALARM_TIMEOUT, sent).await;
+        true
     }
 
     /// Hashes a revision range after catching up with the leader. Returns `None` if this member does not have
