@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use store_client::{Denial, Error, KeyRange, Outage};
+use tokio::time::Instant;
 
 use super::Handle;
 use super::auth_retry::{retry_if_auth_changes, wait_for_change};
@@ -13,7 +14,7 @@ use crate::auth::authorization::Access;
 use crate::auth::jwt::Signer;
 use crate::auth::password::{Hasher, PasswordHash};
 use crate::auth::{Caller, Change, Credentials, Identity, token};
-use crate::limits::{AUTH_ATTEMPTS, NAME_BYTES_MAX, TOKENS_MAX, TOKENS_PER_COMMAND_MAX};
+use crate::limits::{NAME_BYTES_MAX, TOKENS_MAX, TOKENS_PER_COMMAND_MAX};
 use crate::machine::command::Command;
 
 /// etcd's error message for signing a token without a private key.
@@ -100,7 +101,8 @@ impl<'a> Auth<'a> {
         self.member.read_index().await?;
         let auth = self.member.machine().auth();
         let State { hasher, signer } = &self.member.shared.auth;
-        for _ in 0..AUTH_ATTEMPTS {
+        let (mut verified, mut deadline) = (None, None);
+        while deadline.is_none_or(|deadline| Instant::now() < deadline) {
             let (before, state) = (auth.sequence(), auth.state());
             if !state.enabled {
                 return Err(Denial::NotEnabled.into());
@@ -109,13 +111,18 @@ impl<'a> Auth<'a> {
                 return Err(Denial::Failed.into());
             }
             let hashed = state.users.get(name).and_then(|user| user.password.clone());
-            if password.len() > NAME_BYTES_MAX || !hasher.compare(hashed, password.to_owned()).await? {
-                return Err(Denial::Failed.into());
+            // Hashing is slow, so repeat it only if this user's password has changed meanwhile.
+            if verified.is_none() || verified != hashed {
+                if password.len() > NAME_BYTES_MAX
+                    || !hasher.compare(hashed.clone(), password.to_owned()).await?
+                {
+                    return Err(Denial::Failed.into());
+                }
+                verified = hashed;
+                deadline = deadline.or(Some(Instant::now() + self.member.options().request_timeout()));
+                continue;
             }
             if let Some(signer) = signer {
-                if auth.state().revision != state.revision {
-                    continue;
-                }
                 let token = signer.sign(name, state.revision, self.member.unix_ms() / 1000);
                 return token.ok_or_else(|| Error::Invalid(VERIFY_ONLY.to_owned()));
             }
@@ -125,8 +132,7 @@ impl<'a> Auth<'a> {
             let issue = Command::Auth(Change::TokenIssue { user, revision, token: token::id(&random) });
             match self.member.acting_for(Caller::Trusted).propose_once(&issue).await {
                 Ok((_, issued)) => return Ok(token::text(&random, issued)),
-                // Users or roles changed while the password was being verified, so retry in case the password
-                // changed too.
+                // Users or roles have changed, so retry in case the password changed too.
                 Err(Error::Denied(Denial::OldRevision)) => wait_for_change(self.member, before).await,
                 Err(error) => return Err(error),
             }
@@ -177,8 +183,9 @@ impl<'a> Auth<'a> {
         }
         let state = auth.state();
         let Some(identity) = state.require_user(owner)? else { return Ok(()) };
-        // The password has changed, or the user was deleted and recreated.
-        if state.users.get(&identity.name).is_some_and(|user| identity.revision < user.since) {
+        // A token ends when the password changes or the user is recreated. A certificate does not.
+        let has_token = !matches!(identity.credentials, Credentials::CommonName(_));
+        if has_token && state.users.get(&identity.name).is_some_and(|user| identity.revision < user.since) {
             return Err(Denial::InvalidToken);
         }
         state.current_permissions(&identity.name)?.read(keys)

@@ -74,6 +74,12 @@ async fn a_certificate_name_identifies_a_user() {
     put(&both, "b", "2").await.unwrap();
     let wrong = store.line("root", Some("abc.1".into())).await;
     assert_eq!(error_of(&get(&wrong, "b").await), super::BAD_TOKEN);
+    // A password change does not affect the watches of a certificate.
+    let mut watching = super::watches::watch(&root, "b", "").await;
+    assert!(watching.next().await.created);
+    super::change_password(&root, "root", "other").await;
+    put(&root, "b", "3").await.unwrap();
+    assert_eq!(watching.next().await.events.len(), 1);
     // A role change does not affect a user who keeps the permission.
     add_role(&root, "other", &[]).await;
     put(&ann, "a", "2").await.unwrap();
@@ -135,4 +141,22 @@ async fn a_signed_token_is_valid_until_users_change() {
     let options = cheap(Options::single(scratch.path().join("c"))).configure(|it| it.auth_token = wrong);
     let refused = Server::start(options).await;
     assert!(matches!(&refused, Err(store::Error::Options { option: "auth_token", .. })), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_login_succeeds_while_roles_keep_changing() {
+    let settings = Settings::new("HS256", Some("secret".repeat(8)), 300);
+    // The default hashing cost makes a login slower than a change.
+    let options = Options::in_memory().configure(|it| it.auth_token = TokenKind::Jwt(settings));
+    let store = Store::start_with(options).await;
+    let (root, line) = (store.with_users(&[]).await, store.anonymous().await);
+    let changes = async {
+        for number in 0..u32::MAX {
+            add_role(&root, &number.to_string(), &[]).await;
+        }
+    };
+    tokio::select! {
+        token = login(line, "root", "root") => assert!(!token.unwrap().is_empty()),
+        () = changes => unreachable!("the changes outlast the login"),
+    }
 }

@@ -8,7 +8,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::{AuthChannel, READ, Store, add_role, change_password, grant_role, put, revoke_role};
 use crate::progress::Stream;
 
-async fn watch(line: &AuthChannel, key: &str, end: &str) -> Stream {
+pub async fn watch(line: &AuthChannel, key: &str, end: &str) -> Stream {
     let (requests, queue) = tokio::sync::mpsc::channel(4);
     requests.send(create(key, end)).await.unwrap();
     let responses = WatchClient::new(line.clone()).watch(ReceiverStream::new(queue)).await.unwrap();
