@@ -19,6 +19,8 @@
 
 mod builder;
 #[cfg(test)]
+mod connection;
+#[cfg(test)]
 mod fault_tests;
 mod faults;
 #[cfg(test)]
@@ -37,6 +39,8 @@ mod process;
 #[cfg(test)]
 mod secrecy_tests;
 mod slot;
+#[cfg(test)]
+mod state_tests;
 #[cfg(test)]
 mod tests;
 mod user;

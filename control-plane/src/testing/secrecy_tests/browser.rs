@@ -7,8 +7,8 @@ use hyper::body::Incoming;
 use registry::Caller;
 use serde_json::Value;
 
-use super::connection::Connection;
 use crate::ControlPlane;
+use crate::testing::connection::Connection;
 
 pub(super) struct Browser {
     connection: Connection,

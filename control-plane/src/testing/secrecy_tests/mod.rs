@@ -5,7 +5,6 @@
 //! descriptors, so they include any new route.
 
 mod browser;
-mod connection;
 mod store_ports;
 
 use std::{collections::BTreeSet, time::Duration};
@@ -25,6 +24,7 @@ use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
 use self::browser::Browser;
+use super::connection::grpc_frame;
 use crate::{ControlPlane, tests::until};
 
 const OLD: &str = "marker-replaced";
@@ -343,11 +343,6 @@ fn grpc_probes(row: &Resource, revisions: &Revisions) -> Vec<Probe> {
         }
     }
     probes
-}
-
-fn grpc_frame(message: &[u8]) -> Bytes {
-    let length = u32::try_from(message.len()).unwrap().to_be_bytes();
-    [&[0][..], &length[..], message].concat().into()
 }
 
 /// Builds gRPC request messages by filling in fields by name, one message per `oneof` alternative.

@@ -9,8 +9,9 @@ use prost_reflect::{DescriptorPool, prost::Message as _};
 use proto::etcd::etcdserverpb::RangeRequest;
 use tokio::net::TcpSocket;
 
-use super::{NAME, connection::Connection, create_namespace, grpc_frame, markers, plant, work_definition};
+use super::{NAME, create_namespace, markers, plant, work_definition};
 use crate::ControlPlane;
+use crate::testing::connection::{Connection, grpc_frame};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 

@@ -24,6 +24,12 @@ impl Connection {
     /// Connects to `port`. Panics if no server is listening, so an error always means that the server
     /// rejected the client.
     pub(super) async fn open(port: u16, ca: &str, client: Option<&Issued>) -> anyhow::Result<Self> {
+        Self::over(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap(), ca, client).await
+    }
+
+    /// Performs the handshakes on a connected socket.
+    pub(super) async fn over(stream: TcpStream, ca: &str, client: Option<&Issued>) -> anyhow::Result<Self> {
+        let port = stream.peer_addr()?.port();
         let trust = Trust::bundle(ca.as_bytes()).unwrap();
         let mut tls = match client {
             Some(client) => {
@@ -32,7 +38,6 @@ impl Connection {
             None => trust.anonymous(),
         };
         tls.alpn_protocols = vec![b"h2".to_vec()];
-        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.unwrap();
         stream.set_nodelay(true)?;
         let stream = TlsConnector::from(Arc::new(tls)).connect("localhost".try_into()?, stream).await?;
         let (sender, connection) =
@@ -57,4 +62,10 @@ impl Connection {
         drop(sender);
         Ok(timeout(RESPONSE_TIMEOUT, response).await.unwrap_or_else(|_| panic!("no response from {uri}"))?)
     }
+}
+
+/// Frames a message as the body of a gRPC request.
+pub(super) fn grpc_frame(message: &[u8]) -> Bytes {
+    let length = u32::try_from(message.len()).unwrap().to_be_bytes();
+    [&[0][..], &length[..], message].concat().into()
 }
