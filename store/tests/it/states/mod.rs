@@ -63,6 +63,8 @@ async fn a_restarted_member() {
     let (mut table, server) = Table::with_voter().await;
     server.stop().await.unwrap();
     table.demote().await;
+    // Dropped servers stop in the background, so they could still reach the member.
+    table.scene.is_connected.send_replace(false);
     table.scene.cluster.servers.clear();
     let server = restart(table.scene.options.clone()).await;
     table.routes = server.client_routes();

@@ -160,6 +160,8 @@ impl Rpc {
         };
         match (state, needs) {
             (Stopping, _) => vec![STOPPED],
+            // For a moment after its start, a member may still report its former leader.
+            (Restarted, Nothing) if caller == Caller::RootNeedingLeader => vec![NO_LEADER, served],
             (Empty | Restarted | Partitioned, _) if caller == Caller::RootNeedingLeader => vec![NO_LEADER],
             // The member has no users yet. Its status reveals no more than `/metrics`.
             (Empty, Nothing) => vec![served],
