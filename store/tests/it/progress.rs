@@ -64,6 +64,37 @@ async fn an_early_progress_request_succeeds_when_repeated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn progress_requests_are_answered_in_order_while_a_watch_is_busy() {
+    let mut client = client().await;
+    let mut stream = Stream::open(&mut client).await;
+    let (key, range_end) = ("k".into(), "l".into());
+    let create = pb::WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() };
+    stream.send_request(pb::watch_request::RequestUnion::CreateRequest(create)).await;
+    assert!(stream.next().await.created);
+    // The previous values of so many keys are read on another thread, and a progress request waits for that.
+    let put = |number| {
+        let put = pb::PutRequest { key: format!("k{number}").into(), ..Default::default() };
+        pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+    };
+    let txn = pb::TxnRequest { success: (0..128).map(put).collect(), ..Default::default() };
+    for _ in 0..20 {
+        client.kv.txn(txn.clone()).await.unwrap();
+        for _ in 0..3 {
+            stream.request_progress().await;
+        }
+        stream.create("other", 0, false).await;
+        let mut answered = 0;
+        loop {
+            match stream.next().await {
+                response if response.created => break,
+                response => answered += i32::from(response.watch_id == -1),
+            }
+        }
+        assert_eq!(answered, 3);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn canceling_a_compacted_watch_is_confirmed_once() {
     let mut client = client().await;
     client.put("k", "1").await;

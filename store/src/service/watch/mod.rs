@@ -214,8 +214,9 @@ struct ProgressRequest {
     /// Watches that have reached `revision` and are paused until the progress notification is sent. They may
     /// have more events.
     held: Vec<i64>,
-    /// Whether the client has sent another progress request in the meantime.
-    again: bool,
+    /// The client's later requests, which are not read until this one is finished. A new watch could start
+    /// after `revision`, and would make it impossible to respond.
+    requests: Box<RequestReader>,
 }
 
 impl Stream for Session {
@@ -298,10 +299,7 @@ impl Session {
 
     fn signal(&mut self, signal: Signal) {
         match signal {
-            Signal::Received(Received::Request(requests, request)) => {
-                self.request(request);
-                self.signals.push(Box::pin(next_request(requests)));
-            }
+            Signal::Received(Received::Request(requests, request)) => self.request(request, requests),
             // A client may close its half of the stream and still receive events.
             Signal::Received(Received::Closed) => self.is_half_closed = true,
             Signal::Received(Received::Broken(status)) => self.fail(status),
@@ -329,13 +327,15 @@ impl Session {
         }
     }
 
-    fn request(&mut self, request: StreamRequest) {
+    /// Handles a request, and continues with the following `requests`.
+    fn request(&mut self, request: StreamRequest, requests: Box<RequestReader>) {
         match request {
             StreamRequest::Create(create, admitted) => self.create(&create, admitted),
             StreamRequest::Cancel(id) => self.cancel(id),
-            StreamRequest::Progress => self.request_progress(),
-            StreamRequest::Nothing => {}
+            StreamRequest::Progress if !self.watches.is_empty() => return self.request_progress(requests),
+            StreamRequest::Progress | StreamRequest::Nothing => {}
         }
+        self.signals.push(Box::pin(next_request(requests)));
     }
 
     fn create(&mut self, create: &pb::WatchCreateRequest, admitted: Result<Admitted, Refused>) {
@@ -370,9 +370,6 @@ impl Session {
             no_delete: filtered(pb::watch_create_request::FilterType::Nodelete),
         };
         self.watches.insert(id, Box::new(entry));
-        if let Some(progress) = &mut self.progress {
-            progress.waiting.insert(id);
-        }
         // Poll the new watch immediately, so that its `created` response precedes the responses to later
         // requests.
         self.advance(id);
@@ -571,14 +568,7 @@ impl Session {
     }
 
     /// Starts handling a progress request for all watches.
-    fn request_progress(&mut self) {
-        if self.watches.is_empty() {
-            return;
-        }
-        if let Some(progress) = &mut self.progress {
-            progress.again = true;
-            return;
-        }
+    fn request_progress(&mut self, requests: Box<RequestReader>) {
         let revision = self.api.handle.machine().hub().settled();
         let has_reached = |entry: &Entry| match &entry.subscription {
             Location::Here(subscription) => subscription.has_delivered(revision),
@@ -587,7 +577,7 @@ impl Session {
         let behind = self.watches.iter().filter(|(_, entry)| !has_reached(entry));
         let waiting: HashSet<i64> = behind.map(|(id, _)| *id).collect();
         self.ready.extend(&waiting);
-        self.progress = Some(ProgressRequest { revision, waiting, held: Vec::new(), again: false });
+        self.progress = Some(ProgressRequest { revision, waiting, held: Vec::new(), requests });
         self.send_progress();
     }
 
@@ -600,23 +590,21 @@ impl Session {
     }
 
     fn send_progress(&mut self) {
-        let Some(progress) = self.progress.take_if(|progress| progress.waiting.is_empty()) else { return };
-        self.send(pb::WatchResponse {
-            watch_id: NO_WATCH,
-            ..self.response(Some(Revision(progress.revision)))
-        });
-        self.ready.extend(progress.held);
-        if progress.again {
-            self.request_progress();
-        }
+        let Some(progress) = self.progress.as_ref().filter(|progress| progress.waiting.is_empty()) else {
+            return;
+        };
+        let response = self.response(Some(Revision(progress.revision)));
+        self.send(pb::WatchResponse { watch_id: NO_WATCH, ..response });
+        self.drop_progress_request();
     }
 
-    /// Drops the pending progress request. As in etcd, the request is dropped if a watch is catching up or
-    /// has not reached its start revision, because waiting for that watch could stall the others. Clients
-    /// retry the request.
+    /// Drops the pending progress request, and resumes the watches and the client's requests. As in etcd, a
+    /// request gets no response if a watch is catching up or has not reached its start revision, because
+    /// waiting for that watch could stall the others. Clients retry the request.
     fn drop_progress_request(&mut self) {
         if let Some(progress) = self.progress.take() {
             self.ready.extend(progress.held);
+            self.signals.push(Box::pin(next_request(progress.requests)));
         }
     }
 
