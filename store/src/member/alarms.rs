@@ -12,6 +12,7 @@
 
 use std::collections::BTreeSet;
 
+use futures::future::BoxFuture;
 use raft::MemberId;
 use store_client::Error;
 use tokio::time::timeout;
@@ -26,7 +27,7 @@ pub const NO_SPACE: u8 = 1;
 /// etcd's alarm type for a member whose data differs from that of its peers.
 pub const CORRUPT: u8 = 2;
 
-impl Maintenance<'_> {
+impl<'a> Maintenance<'a> {
     /// Returns all alarms known to this member as (member ID, alarm type).
     pub(crate) fn alarms(self) -> BTreeSet<(u64, u8)> {
         let members = self.member.raft().status().members;
@@ -75,6 +76,23 @@ impl Maintenance<'_> {
         let is_member = |id| self.member.raft().status().members.contains_key(&MemberId(id));
         let is_active = |it: &Alarm| it.kind == CORRUPT && (it.by_hand || is_member(it.member));
         self.member.machine().alarms().iter().any(is_active)
+    }
+
+    /// Fails if puts are rejected for lack of space.
+    pub(super) async fn check_space(self) -> Result<(), Error> {
+        let Err(refusal) = self.member.check_disk_space() else { return Ok(()) };
+        // A member without space may be unable to catch up.
+        if self.member.shared.disk_space.is_full() {
+            return Err(refusal);
+        }
+        self.refresh_alarms().await;
+        self.member.check_disk_space()
+    }
+
+    /// Catches up before a write is rejected, because the alarm may just have been disarmed through another
+    /// member. Without a quorum, the alarm stands. Boxed so that it does not inflate the future of every write.
+    pub(super) fn refresh_alarms(self) -> BoxFuture<'a, ()> {
+        Box::pin(async move { drop(self.member.read_index().await) })
     }
 
     /// Replaces the automatic `CORRUPT` alarms with alarms for `suspects`.

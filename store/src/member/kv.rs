@@ -124,7 +124,9 @@ impl Handle {
             // Boxed so that this large future does not inflate the future of every write.
             return Box::pin(self.read_only_txn(txn)).await;
         }
-        self.check_disk_space(has_put(&txn))?;
+        if has_put(&txn) {
+            self.maintenance().check_space().await?;
+        }
         let command = match author {
             Some(author) => Command::TxnBy(txn, author),
             None => Command::Txn(txn),

@@ -35,7 +35,7 @@ impl<'a> Leases<'a> {
 
     pub(super) async fn grant(self, id: LeaseId, ttl_s: i64) -> Result<Lease, Error> {
         validate::lease_grant(ttl_s)?;
-        self.member.check_disk_space(true)?;
+        self.member.maintenance().check_space().await?;
         if self.member.machine().deadlines().count() >= LEASES_MAX {
             return Err(Error::Unavailable(format!("limit of {LEASES_MAX} leases reached")));
         }

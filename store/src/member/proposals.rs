@@ -38,7 +38,10 @@ impl Handle {
     pub(super) async fn propose_once(&self, command: &Command) -> Result<(Response, u64), Error> {
         self.check_running()?;
         if command.changes_data() && self.maintenance().is_cluster_corrupt() {
-            return Err(Error::Corrupt);
+            self.maintenance().refresh_alarms().await;
+            if self.maintenance().is_cluster_corrupt() {
+                return Err(Error::Corrupt);
+            }
         }
         let bytes = command.encode_for(self.caller()).map_err(|error| Error::TooLarge(error.to_string()))?;
         if bytes.len() > RECORD_BYTES_MAX {

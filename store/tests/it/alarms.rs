@@ -111,3 +111,18 @@ async fn a_manual_corruption_alarm_rejects_writes_and_fails_health_checks() {
     }
     server.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_member_accepts_writes_as_soon_as_an_alarm_is_disarmed() {
+    let cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    let channel = connect(&cluster.options[&leader].client_urls[0]).await;
+    let follower = cluster.handle(&cluster.follower(&leader));
+    for kind in [NO_SPACE, pb::AlarmType::Corrupt.into()].repeat(10) {
+        alarm(&channel, AlarmAction::Activate, 7, kind).await;
+        follower.read_revision().await.unwrap();
+        follower.put("k", "v").await.unwrap_err();
+        alarm(&channel, AlarmAction::Deactivate, 7, kind).await;
+        follower.put("k", "v").await.unwrap();
+    }
+}

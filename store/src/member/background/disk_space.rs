@@ -75,15 +75,15 @@ impl Maintenance<'_> {
 }
 
 impl Handle {
-    /// Fails if `writes` is set and disk space is too low.
-    pub(in crate::member) fn check_disk_space(&self, writes: bool) -> Result<(), Error> {
+    /// Fails if disk space is too low.
+    pub(in crate::member) fn check_disk_space(&self) -> Result<(), Error> {
         let space = &self.shared.disk_space;
         // Memory fills too quickly to rely on the periodic check.
-        if writes && free_memory_bytes(self).is_some_and(|free| free == 0 || space.is_out_of_memory()) {
+        if free_memory_bytes(self).is_some_and(|free| free == 0 || space.is_out_of_memory()) {
             let (id, quota) = (self.member_id(), self.options().in_memory_quota_bytes);
             return Err(Error::NoSpace(format!("{id} has reached its memory quota of {quota} bytes")));
         }
-        if !writes || !self.maintenance().no_space() {
+        if !self.maintenance().no_space() {
             return Ok(());
         }
         Err(Error::NoSpace(match space.is_full() {
