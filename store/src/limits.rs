@@ -212,6 +212,9 @@ pub const LEASE_TTL_ELECTIONS_MIN: f64 = 1.5;
 /// interval longer than that period.
 pub const HISTORY_SAMPLES: u32 = 12;
 
+/// Maximum interval between automatic compaction checks, as in etcd.
+pub const COMPACTION_INTERVAL_MAX: Duration = Duration::from_secs(3600);
+
 /// Free disk space required to accept client writes, in addition to the space needed for RocksDB compactions.
 /// It allows the Raft log to grow until the compactions finish.
 pub const DISK_HEADROOM_BYTES: u64 = ENGINE_RESERVE_BYTES;

@@ -19,8 +19,8 @@ use super::super::{Handle, run_blocking};
 use super::{history_size, ticks};
 use crate::Error;
 use crate::limits::{
-    CLOCK_BEHIND_MAX, HISTORY_SAMPLES, REPLAY_MAX, SPACE_CHECK_INTERVAL, TIME_RECORD_INTERVAL_MIN,
-    TIME_RECORD_INTERVAL_UNBOUNDED, TIME_RECORDS_PER_WINDOW,
+    CLOCK_BEHIND_MAX, COMPACTION_INTERVAL_MAX, HISTORY_SAMPLES, REPLAY_MAX, SPACE_CHECK_INTERVAL,
+    TIME_RECORD_INTERVAL_MIN, TIME_RECORD_INTERVAL_UNBOUNDED, TIME_RECORDS_PER_WINDOW,
 };
 use crate::machine::{GcStep, Machine, command::Command};
 use crate::mvcc::retention::Plan;
@@ -33,7 +33,7 @@ fn window(member: &Handle) -> Option<Duration> {
 
 /// How often to look for revisions that are older than the window.
 fn check_interval(window: Duration) -> Duration {
-    (window / HISTORY_SAMPLES).max(TIME_RECORD_INTERVAL_MIN)
+    (window / HISTORY_SAMPLES).clamp(TIME_RECORD_INTERVAL_MIN, COMPACTION_INTERVAL_MAX)
 }
 
 /// Tracks revision ages. On the leader, also records revision timestamps and compacts revisions older than
@@ -174,4 +174,16 @@ async fn read<T: Send + 'static>(
 ) -> Result<T, Error> {
     let machine: Arc<Machine> = member.machine().clone();
     run_blocking(machine.work(), move || run(&machine)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn history_is_compacted_at_most_every_second_and_at_least_every_hour() {
+        for (window_s, expected_s) in [(5, 1), (3600, 300), (720 * 3600, 3600)] {
+            assert_eq!(check_interval(Duration::from_secs(window_s)).as_secs(), expected_s);
+        }
+    }
 }
