@@ -6,11 +6,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use store_client::{Error, Lease, LeaseId, Revision, validate};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Handle;
 use super::auth_retry::retry_if_auth_changes;
-use crate::limits::{LEASE_LOG_WAIT, LEASE_TTL_ELECTIONS_MIN, LEASES_MAX};
+use crate::limits::{LEADER_WAIT_MARGIN_MS, LEASE_LOG_WAIT, LEASE_TTL_ELECTIONS_MIN, LEASES_MAX};
 use crate::machine::command::Command;
 
 /// The lease API of a member.
@@ -76,34 +76,59 @@ impl<'a> Leases<'a> {
         Some(ttl_s)
     }
 
-    /// Renews a lease through the log or, if the log is full or slow, on the leader alone.
+    /// Repeats a renewal until the request times out, so that clients do not notice a change of the leader.
     async fn renew_in_cluster(self, id: LeaseId) -> Result<i64, Error> {
+        let until = Instant::now() + self.member.options().request_timeout();
+        let has_time = || Instant::now() + Duration::from_millis(LEADER_WAIT_MARGIN_MS) < until;
+        let mut backoff = retry::FAILOVER.backoff();
+        loop {
+            match timeout_at(until, self.renew_once(id)).await {
+                Ok(Err(error)) if error.is_retryable() && has_time() && !self.member.is_stopped() => {}
+                Ok(result) => return result,
+                Err(_elapsed) => return Err(Error::Timeout("the renewal was not confirmed".to_owned())),
+            }
+            backoff.wait().await;
+        }
+    }
+
+    /// Renews a lease through the log or, if the log is full or slow, on the leader alone.
+    async fn renew_once(self, id: LeaseId) -> Result<i64, Error> {
         let mut logged = pin!(self.member.shared.lease_renewals.renew(id));
-        // Boxed so that this rare path does not inflate the future of every renewal.
-        let on_leader = || Box::pin(self.member.leader_lease_timer(id, true));
-        match timeout(LEASE_LOG_WAIT, &mut logged).await {
-            Ok(result @ (Ok(_) | Err(Error::LeaseNotFound))) => result,
-            Ok(Err(error)) => on_leader().await.ok().flatten().ok_or(error),
-            Err(_elapsed) => tokio::select! {
-                biased;
-                result = logged => result,
-                Ok(Some(ttl_s)) = on_leader() => Ok(ttl_s),
-            },
+        let refusal = match timeout(LEASE_LOG_WAIT, &mut logged).await {
+            Ok(result @ (Ok(_) | Err(Error::LeaseNotFound))) => return result,
+            Ok(Err(refusal)) => refusal,
+            Err(_elapsed) => {
+                // Boxed so that these rare paths do not inflate the future of every renewal.
+                return tokio::select! {
+                    biased;
+                    result = logged => result,
+                    Some(ttl_s) = Box::pin(self.ask_leader(id, true)) => Ok(ttl_s),
+                };
+            }
+        };
+        match Box::pin(self.member.leader_lease_timer(id, true)).await {
+            Ok(Some(ttl_s)) => Ok(ttl_s),
+            // A full log is final only once a leader has declined the renewal too.
+            Err(error) if !refusal.is_retryable() => Err(error),
+            Ok(None) | Err(_) => Err(refusal),
+        }
+    }
+
+    /// Repeats [`Handle::leader_lease_timer`] until a leader responds.
+    async fn ask_leader(self, id: LeaseId, renew: bool) -> Option<i64> {
+        let mut backoff = retry::FAILOVER.backoff();
+        loop {
+            match self.member.leader_lease_timer(id, renew).await {
+                Ok(left_s) => return left_s,
+                Err(_) => backoff.wait().await,
+            }
         }
     }
 
     /// Asks the leader how many seconds a lease has left. This member's own timer may have started late, as it
     /// does after a restart.
     async fn left_s(self, id: LeaseId) -> Result<i64, Error> {
-        let ask = async {
-            let mut backoff = retry::FAILOVER.backoff();
-            loop {
-                match self.member.leader_lease_timer(id, false).await {
-                    Ok(left_s) => return left_s.unwrap_or(0),
-                    Err(_) => backoff.wait().await,
-                }
-            }
-        };
+        let ask = async { self.ask_leader(id, false).await.unwrap_or(0) };
         let within = Duration::from_millis(self.member.options().request_timeout_ms());
         let asked = self.member.until_stopped(timeout(within, Box::pin(ask))).await?;
         asked.map_err(|_| Error::Timeout("the leader did not report the lease's time to live".to_owned()))

@@ -528,6 +528,7 @@ async fn leases_outlive_the_leader_and_then_expire() {
     assert_eq!(kv.lease_keep_alive(LeaseId(3)).await.unwrap().ttl_s, 2);
     let mut stream = kv.watch(watch_prefix("l", 0)).await.unwrap();
     drop(cluster.servers.remove(&leader));
+    assert_eq!(kv.lease_keep_alive(LeaseId(3)).await.unwrap().ttl_s, 2, "a renewal waits for the election");
     let ended = next_changes(&mut stream).await;
     assert!(ended[0].ends_with(":-l"), "{ended:?}");
 }
