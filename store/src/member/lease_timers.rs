@@ -4,6 +4,7 @@
 //! learn of it. It therefore counts as a renewal only for leases that the next leader gives their full TTL; see
 //! [`extend_all`](crate::lease::Deadlines::extend_all).
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -19,10 +20,15 @@ use crate::limits::LEASE_RESTART_MAX;
 
 const NO_LEADER: Error = Error::Outage(Outage::NoLeader);
 
-/// The connection to the leader. It is replaced after a failure, because the leader's URL or this member's
-/// certificate may have changed.
+/// The state that requests for lease timers share.
 #[derive(Default)]
-pub(super) struct Connection(Mutex<Option<(MemberId, MembersClient<Channel>)>>);
+pub(super) struct State {
+    /// The connection to the leader. It is replaced after a failure, because the leader's URL or this member's
+    /// certificate may have changed.
+    connection: Mutex<Option<(MemberId, MembersClient<Channel>)>>,
+    /// The last term whose election has extended this member's timers.
+    pub(super) extended_term: AtomicU64,
+}
 
 impl Handle {
     /// Calls [`own_lease_timer`](Self::own_lease_timer) on the leader. Makes one attempt.
@@ -42,7 +48,7 @@ impl Handle {
                 Ok(self.machine().deadlines().left_s(id, Instant::now()).filter(|_| !renew))
             }
             Err(status) => {
-                *self.shared.leader_connection.0.lock() = None;
+                *self.shared.lease_timers.connection.lock() = None;
                 Err(Error::Unavailable(format!("the leader did not report a lease: {}", status.message())))
             }
         }
@@ -52,7 +58,8 @@ impl Handle {
     /// if the lease is unknown, or if the renewal needs a log entry. Fails unless this member is the leader.
     pub(crate) async fn own_lease_timer(&self, id: LeaseId, renew: bool) -> Result<Option<i64>, Error> {
         let before = self.leadership_now();
-        if !before.is_self {
+        // Until a new leader has extended its timers, a live lease may appear to be overdue.
+        if !before.is_self || self.shared.lease_timers.extended_term.load(Ordering::Acquire) != before.term.0 {
             return Err(NO_LEADER);
         }
         // Once a quorum has confirmed this leader, any successor starts its timers after the request was sent.
@@ -69,7 +76,7 @@ impl Handle {
     }
 
     fn leader_client(&self, leader: MemberId) -> Option<MembersClient<Channel>> {
-        let mut connection = self.shared.leader_connection.0.lock();
+        let mut connection = self.shared.lease_timers.connection.lock();
         if connection.as_ref().is_none_or(|(member, _)| *member != leader) {
             let (member, _) = self.raft().status().members.remove(&leader)?;
             let timeout = Duration::from_millis(2 * self.options().election_timeout_ms);

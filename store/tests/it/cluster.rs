@@ -534,6 +534,17 @@ async fn leases_outlive_the_leader_and_then_expire() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_leader_reports_the_extended_time_to_live() {
+    let cluster = Cluster::on_simulated_disk().await;
+    let next = cluster.handle(&cluster.follower(&cluster.leader().await));
+    let lease = retry(|| next.lease_grant(LeaseId(0), 60)).await.id;
+    let left_s = async || next.lease_time_to_live(lease, false).await.unwrap().ttl_s;
+    wait_until("the lease to age", async || left_s().await <= 57).await;
+    retry(|| next.raft().transfer_leadership(next.member_id())).await;
+    assert!(left_s().await > 57);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_keeps_leases_alive_while_the_log_is_full() {
     let disk = raft::disk::SimDisk::default();
     let raft = raft::Environment { disk: Arc::new(disk.clone()), ..raft::Environment::default() };

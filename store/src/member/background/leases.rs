@@ -4,6 +4,8 @@
 //! renewal, because it may become the leader. Only the leader proposes expirations. The clocks of
 //! different members are never compared.
 
+use std::sync::atomic::Ordering;
+
 use tokio::time::{Duration, Instant};
 
 use super::super::Handle;
@@ -34,6 +36,7 @@ pub async fn expire(member: Handle) -> Result<(), Error> {
         }
         if term.replace(now.term) != Some(now.term) {
             deadlines.extend_all(Instant::now(), leader_seen_at.elapsed(), grace);
+            member.shared.lease_timers.extended_term.store(now.term.0, Ordering::Release);
         }
         leader_seen_at = Instant::now();
         if !now.is_self || member.maintenance().is_cluster_corrupt() {
