@@ -1,18 +1,35 @@
 //! etcd's Lease service.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
 use proto::etcd::etcdserverpb as pb;
 use store_client::{Error, Kv, LeaseId};
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::authentication::{Allow, Needs, needs_leader, while_leader_exists};
 use super::{Api, GrpcResult, error};
-use crate::limits::KEEP_ALIVES_PER_STREAM;
+use crate::limits::{KEEP_ALIVES_PER_STREAM, LEASE_LOG_WAIT};
 
 impl Api {
+    /// Catches up before a renewal is authorized. Renewals share log entries, so they are not authorized again
+    /// when they are applied.
+    ///
+    /// A member that follows a leader but lags behind it uses its own users and roles, as in etcd. Otherwise,
+    /// one slow or full disk would end the leases of all clients of that member.
+    async fn admit_renewal(&self) -> Result<(), Status> {
+        let mut admitted = pin!(self.admit(Needs::Latest, false));
+        loop {
+            match timeout(LEASE_LOG_WAIT, &mut admitted).await {
+                Ok(result) => return result,
+                Err(_elapsed) if self.handle.leadership_now().leader.is_some() => return Ok(()),
+                Err(_elapsed) => {}
+            }
+        }
+    }
+
     async fn renew(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
         // Build the header before the renewal. If the lease is then revoked, the header must not be newer
         // than the revision that deleted its keys.
@@ -77,8 +94,7 @@ impl pb::lease_server::Lease for Api {
                 async move {
                     let (api, credentials) = &*caller;
                     let id = request?.id;
-                    // Renewals share log entries, so they are not authorized again when they are applied.
-                    api.admit(Needs::Latest, false).await?;
+                    api.admit_renewal().await?;
                     api.authorize_again(credentials).await?.renew(id).await
                 }
             })

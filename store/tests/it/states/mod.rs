@@ -12,8 +12,8 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use raft::{LogIndex, ObservedEntry, ObservedVote};
 use store::{Dependencies, Routes, Server};
-use store_client::Kv as _;
 use store_client::testing::DEADLINE;
+use store_client::{Kv as _, LeaseId};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::auth::{enable, grant_role, line, login, revoke_role};
@@ -88,6 +88,28 @@ async fn a_member_that_is_catching_up() {
     drop(resume);
     server.handle().ready().await.unwrap();
     table.check(State::Current).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_lags_still_renews_leases() {
+    let (mut table, server) = Table::with_voter().await;
+    let (member, other) = (server.handle(), table.scene.cluster.handle("a"));
+    server.stop().await.unwrap();
+    let lease = retry(|| other.lease_grant(LeaseId(0), 60)).await.id;
+    let (resume, resumed) = mpsc::channel();
+    let after = LogIndex(member.raft().status().last_index.0 + 30);
+    let mut dependencies = Dependencies::default();
+    dependencies.raft.observer = Some(Arc::new(Stall { after, resumed: Mutex::new(resumed) }));
+    let server = restart_with(table.scene.options.clone(), dependencies).await;
+    table.routes = server.client_routes();
+    server.handle().ready().await.unwrap();
+    while other.raft().status().applied.0 <= after.0 + 1 {
+        put_with_retries(&other, "k", "value").await;
+    }
+    let request = format!(r#"{{"ID":"{}"}}"#, lease.0);
+    let outcome = table.client(Caller::Root).grpc(&METHODS["Lease/LeaseKeepAlive"], &request).await;
+    drop(resume);
+    assert!(outcome.contains(OK), "{outcome}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
