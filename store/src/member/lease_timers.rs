@@ -59,7 +59,8 @@ impl Handle {
     pub(crate) async fn own_lease_timer(&self, id: LeaseId, renew: bool) -> Result<Option<i64>, Error> {
         let before = self.leadership_now();
         // Until a new leader has extended its timers, a live lease may appear to be overdue.
-        if !before.is_self || self.shared.lease_timers.extended_term.load(Ordering::Acquire) != before.term.0 {
+        if !before.is_self || self.shared.lease_timers.extended_term.load(Ordering::Acquire) != before.term.0
+        {
             return Err(NO_LEADER);
         }
         // Once a quorum has confirmed this leader, any successor starts its timers after the request was sent.
