@@ -34,13 +34,7 @@ impl Api {
         // Build the header before the renewal. If the lease is then revoked, the header must not be newer
         // than the revision that deleted its keys.
         let header = self.header_now();
-        let mut renewed = self.handle.lease_keep_alive(LeaseId(id)).await;
-        // As in etcd, a renewal that the old leader left unanswered is sent to the new one. An error would end
-        // the stream for all of the client's leases.
-        if renewed.as_ref().is_err_and(Error::is_outcome_unknown) {
-            renewed = self.handle.lease_keep_alive(LeaseId(id)).await;
-        }
-        let ttl = match renewed {
+        let ttl = match self.handle.lease_keep_alive(LeaseId(id)).await {
             Ok(lease) => lease.ttl_s,
             // etcd reports a missing lease as a TTL of 0.
             Err(Error::LeaseNotFound) => 0,
