@@ -142,7 +142,7 @@ pub fn image_seeds(engine: &dyn Engine) -> Vec<Vec<u8>> {
 #[boxed]
 pub async fn identity(directory: &Path) -> Option<(u64, u64)> {
     let (options, dial) = (Options::single(directory), |endpoint: Endpoint| endpoint.connect_lazy());
-    let found = bootstrap::identify(&options, dial, false).await.ok()?;
+    let found = bootstrap::identify(&options, dial, bootstrap::Stored::State).await.ok()?;
     Some((found.id.0, found.cluster_id))
 }
 

@@ -127,7 +127,8 @@ impl Server {
         }
         let is_new = !machine.has_position()?;
         let may_found = bootstrap::is_bootstrap_start(&options) && is_new;
-        let identity = bootstrap::identify(&options, dial, is_new).await?;
+        let stored = bootstrap::Stored::of(&options, dependencies.raft.disk.as_ref(), is_new);
+        let identity = bootstrap::identify(&options, dial, stored).await?;
         let successor = match options.in_memory && is_new && options.replace_damaged {
             true => replace_damaged::replace_restarted(&options, dial, identity).await?,
             false => None,

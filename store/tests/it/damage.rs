@@ -297,13 +297,25 @@ async fn initial_members_that_lost_their_directories_do_not_form_a_cluster() {
     }
     for name in wiped {
         cluster.stop(name).await;
-        std::fs::remove_dir_all(&cluster.options[name].data_dir).unwrap();
     }
-    for name in wiped {
+    let (b, c) = (cluster.options["b"].clone(), cluster.options["c"].clone());
+    // `c` keeps `member.json`, as it would if the subdirectories were on another disk.
+    for lost in [&b.data_dir, &c.data_dir.join("raft"), &c.data_dir.join("state")] {
+        std::fs::remove_dir_all(lost).unwrap();
+    }
+    // As after a restore, these options do not yield the IDs of the running cluster.
+    let other_ids = b.clone().configure(|it| {
+        it.cluster_token = "other".into();
+        it.data_dir.set_extension("other");
+    });
+    for (options, expected) in [
+        (b, "came back without the data it had"),
+        (c, "came back without the data it had"),
+        (other_ids, "already runs cluster"),
+    ] {
         // Without listeners, the survivor cannot tell the member of its loss.
-        let started = Server::start_on(cluster.options[name].clone(), store::Listeners::default()).await;
-        let refused = started.unwrap_err().to_string();
-        assert!(refused.contains("came back without the data it had"), "{refused}");
+        let refused = Server::start_on(options, store::Listeners::default()).await.unwrap_err().to_string();
+        assert!(refused.contains(expected), "{refused}");
     }
 }
 

@@ -13,12 +13,14 @@
 pub mod replace_damaged;
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use async_recursion::async_recursion as boxed;
 use futures::future::join_all;
 use proto::etcd::etcdserverpb::{self as pb, cluster_client::ClusterClient};
+use raft::disk::Disk;
 use raft::{Dial, Member, MemberId, Node, PeerTls};
 use tokio::net::lookup_host;
 use tokio::sync::watch;
@@ -35,11 +37,33 @@ use crate::limits::{
 use crate::machine::Machine;
 use crate::options::{ClusterState, Options};
 
-/// Loads the member's identity from the data directory, or determines a new one. `is_new` is whether the
-/// state is empty.
+/// How much data a starting member has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Stored {
+    /// Neither a log nor a state.
+    Nothing,
+    /// A log, but an empty state. After a crash, the log may hold all of the cluster's data.
+    Log,
+    /// A state that has applied entries.
+    State,
+}
+
+impl Stored {
+    /// Classifies a member whose log is on `disk`. `is_new` is whether its state is empty.
+    pub fn of(options: &Options, disk: &dyn Disk, is_new: bool) -> Self {
+        match disk.list(&options.data_dir.join(data_dir::RAFT).join("log")) {
+            _ if !is_new => Self::State,
+            Ok(files) if files.is_empty() => Self::Nothing,
+            Err(error) if error.kind() == ErrorKind::NotFound => Self::Nothing,
+            Ok(_) | Err(_) => Self::Log,
+        }
+    }
+}
+
+/// Loads the member's identity from the data directory, or determines a new one.
 #[boxed]
-pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Identity, Error> {
-    let peers = Peers { options, dial };
+pub async fn identify(options: &Options, dial: Dial, stored: Stored) -> Result<Identity, Error> {
+    let (peers, is_new) = (Peers { options, dial }, stored != Stored::State);
     if options.in_memory {
         options.validate_founding()?;
         return match options.cluster_state {
@@ -58,8 +82,7 @@ pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Ide
             ClusterState::New => {
                 let views = survey(peers).await;
                 let new = first_identity(peers, &views).await?;
-                if is_new && is_founder(options, &new) && !directory.join(data_dir::RAFT).join("log").exists()
-                {
+                if stored == Stored::Nothing && is_founder(options, &new) {
                     check_never_ran(peers, &views, new).await?;
                 }
                 new
@@ -79,7 +102,8 @@ pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Ide
     }
     // This member started as an initial member but never heard from its peers. The cluster may already exist
     // and may have registered a replacement for this member.
-    match registered_identity(options, &survey(peers).await) {
+    let views = survey(peers).await;
+    match registered_identity(options, &views) {
         Some(known) if known != own => {
             tracing::warn!(old = %own.id, new = %known.id, "the cluster already exists and has a different ID for this member");
             let changed = set_aside::remove_content(&directory.join(data_dir::RAFT))
@@ -87,6 +111,7 @@ pub async fn identify(options: &Options, dial: Dial, is_new: bool) -> Result<Ide
             changed.map_err(|error| refuse(error.to_string()))?;
             Ok(known)
         }
+        Some(_) | None if stored == Stored::Nothing => check_never_ran(peers, &views, own).await.map(|()| own),
         Some(_) | None => Ok(own),
     }
 }
@@ -165,10 +190,18 @@ async fn first_identity(peers: Peers<'_>, views: &[View<'_>]) -> Result<Identity
 /// only when that peer calls, and until then a majority of such members could serve an empty store.
 async fn check_never_ran(peers: Peers<'_>, views: &[View<'_>], own: Identity) -> Result<(), Error> {
     let asked = views.iter().map(|view| timeout(CLUSTER_PROBE_TIMEOUT, past_role(peers, view.url, own)));
-    if join_all(asked).await.into_iter().flatten().all(|role| role.is_none()) {
-        return Ok(());
+    if join_all(asked).await.into_iter().flatten().any(|role| role.is_some()) {
+        return Err(Error::Damaged { detail: format!("member {} came back without the data it had", own.id) });
     }
-    Err(Error::Damaged { detail: format!("member {} came back without the data it had", own.id) })
+    // A restored cluster has IDs that the options do not determine, and its survivors may lack a quorum.
+    for other in views.iter().filter(|view| view.cluster_id != own.cluster_id) {
+        let Some(member) = own_entry(peers.options, &other.members) else { continue };
+        let past = Identity { id: MemberId(member.id), cluster_id: other.cluster_id };
+        if let Ok(Some(_)) = timeout(CLUSTER_PROBE_TIMEOUT, past_role(peers, other.url, past)).await {
+            return Err(cannot_bootstrap(other));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the cluster that the peers run with a quorum, unless one of them shares this member's initial

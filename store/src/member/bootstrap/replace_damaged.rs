@@ -19,7 +19,7 @@ use raft::{Dial, MemberId};
 use tokio::time::{Instant, timeout};
 
 use super::super::Peers;
-use super::{identify, list_members};
+use super::{Stored, identify, list_members};
 use crate::Error;
 use crate::data_dir::{self, Identity, damage, known_peers, set_aside};
 use crate::limits::{CLUSTER_PROBE_TIMEOUT, REPLACE_PAUSE, REPLACE_RETRY_TIMEOUT, REPLACE_TIMEOUT};
@@ -87,7 +87,7 @@ pub async fn replace(options: &Options, dial: Dial, failed: Error) -> Result<(),
     if found_at.is_none() {
         damage::record(directory, &failed);
     }
-    let old = identify(options, dial, false).await?;
+    let old = identify(options, dial, Stored::State).await?;
     tracing::warn!(error = %failed, "this member is damaged; requesting a replacement from its peers");
     let id =
         request_replacement(Peers { options, dial }, old, &others).await.map_err(|detail| Error::Join {
