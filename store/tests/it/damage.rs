@@ -319,6 +319,20 @@ async fn initial_members_that_lost_their_directories_do_not_form_a_cluster() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_moved_keeps_its_log_when_its_first_url_is_reused() {
+    let mut cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    let (store, moved) = (cluster.handle(&leader), cluster.follower(&leader));
+    let (id, options) = (cluster.handle(&moved).member_id(), cluster.options[&moved].clone());
+    cluster.stop(&moved).await;
+    retry(|| store.members().update(id, "http://127.0.0.1:1".into())).await;
+    retry(|| store.members().add(options.peer_url.clone(), true)).await;
+    // A crash before the first flush also leaves an empty state.
+    std::fs::remove_dir_all(options.data_dir.join("state")).unwrap();
+    assert_eq!(restart(options).await.handle().member_id(), id);
+}
+
 /// Starts a corrupted member and waits until its replacement is a voter.
 async fn begins_anew(cluster: &mut Cluster, name: &str, options: &Options, old: MemberId) -> MemberId {
     let server = retry(|| Server::start(options.clone())).await;

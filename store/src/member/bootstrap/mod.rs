@@ -104,7 +104,7 @@ pub async fn identify(options: &Options, dial: Dial, stored: Stored) -> Result<I
     // and may have registered a replacement for this member.
     let views = survey(peers).await;
     match registered_identity(options, &views) {
-        Some(known) if known != own => {
+        Some(known) if known != own && !has_moved(options, &views, own) => {
             tracing::warn!(old = %own.id, new = %known.id, "the cluster already exists and has a different ID for this member");
             let changed = set_aside::remove_content(&directory.join(data_dir::RAFT))
                 .and_then(|()| identity::write(directory, known, &options.cluster_token));
@@ -246,6 +246,13 @@ fn registered_identity(options: &Options, views: &[View<'_>]) -> Option<Identity
     let ids = ours.filter_map(|view| Some(MemberId(own_entry(options, &view.members)?.id)));
     // Prefer the identity of a replacement member, because a lagging peer may still list the initial member.
     ids.max_by_key(|id| *id != founder.id).map(|id| Identity { id, ..founder })
+}
+
+/// Whether a peer lists the member `own` at a URL other than the configured one, which may then belong to
+/// another member.
+fn has_moved(options: &Options, views: &[View<'_>], own: Identity) -> bool {
+    let mut members = views.iter().flat_map(|view| &view.members);
+    members.any(|member| member.id == own.id.0 && !member.peer_ur_ls.contains(&options.peer_url))
 }
 
 /// Queries a quorum for the ID registered for this member's peer URL.
