@@ -311,14 +311,18 @@ async fn replace(handle: &Handle, damaged: MemberId, peer_url: String) -> Result
     }
     let there = there.map(|(id, _)| *id);
     let new = match (&old, there) {
+        // The request comes from a copy of the member's disk. The member itself may be intact.
+        (Some((member, _)), _) if member.peer_url != peer_url => {
+            return Err(MembershipError::NoMemberAt(damaged, peer_url));
+        }
         (_, Some(new)) => new,
-        (Some((member, _)), None) if member.peer_url == peer_url => {
+        (Some(_), None) => {
             let (id, member) = new_member(peer_url);
             handle.raft().add_replacement(id, member, damaged).await?;
             id
         }
         // An operator has removed the damaged member, possibly permanently.
-        _ => return Err(MembershipError::NoMemberAt(damaged, peer_url)),
+        (None, None) => return Err(MembershipError::NoMemberAt(damaged, peer_url)),
     };
     if let Some((_, votes)) = old {
         // The damaged member may have been a learner with a pending promotion.

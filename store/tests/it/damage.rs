@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use proto::etcd::etcdserverpb::{AlarmType, alarm_request::AlarmAction};
-use proto::store::{VerdictRequest, members_client::MembersClient};
+use proto::store::{ReplaceRequest, VerdictRequest, members_client::MembersClient};
 use raft::{Member, MemberId};
 use store::engine::{self, Batch};
 use store::mvcc::layout::{self, Version};
@@ -331,6 +331,29 @@ async fn a_member_that_moved_keeps_its_log_when_its_first_url_is_reused() {
     // A crash before the first flush also leaves an empty state.
     std::fs::remove_dir_all(options.data_dir.join("state")).unwrap();
     assert_eq!(restart(options).await.handle().member_id(), id);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_is_replaced_only_from_its_own_address_in_any_spelling() {
+    let mut cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    let (store, victim) = (cluster.handle(&leader), cluster.follower(&leader));
+    let (old, options) = (cluster.handle(&victim).member_id(), cluster.options[&victim].clone());
+    cluster.stop(&victim).await;
+    wait_for("the leader to miss it", || (!store.raft().status().responsive.contains(&old)).then_some(()))
+        .await;
+
+    // A new member was started with a damaged copy of the stopped member's disk.
+    let peer_url = "http://127.0.0.1:1".to_owned();
+    let (added, _) = retry(|| store.members().add(peer_url.clone(), true)).await;
+    let mut peer = MembersClient::connect(cluster.options[&leader].peer_url.clone()).await.unwrap();
+    let request = ReplaceRequest { cluster_id: store.cluster_id(), member: old.0, peer_url };
+    assert_eq!(peer.replace(request).await.unwrap_err().code(), tonic::Code::NotFound);
+    retry(|| store.raft().remove(added)).await;
+
+    retry(|| store.members().update(old, options.peer_url.replace("127.0.0.1", "localhost"))).await;
+    std::fs::write(options.data_dir.join("damaged"), "a checksum mismatch").unwrap();
+    begins_anew(&mut cluster, &victim, &options.configure(|it| it.replace_damaged = true), old).await;
 }
 
 /// Starts a corrupted member and waits until its replacement is a voter.

@@ -111,7 +111,9 @@ pub async fn identify(options: &Options, dial: Dial, stored: Stored) -> Result<I
             changed.map_err(|error| refuse(error.to_string()))?;
             Ok(known)
         }
-        Some(_) | None if stored == Stored::Nothing => check_never_ran(peers, &views, own).await.map(|()| own),
+        Some(_) | None if stored == Stored::Nothing => {
+            check_never_ran(peers, &views, own).await.map(|()| own)
+        }
         Some(_) | None => Ok(own),
     }
 }
@@ -191,7 +193,9 @@ async fn first_identity(peers: Peers<'_>, views: &[View<'_>]) -> Result<Identity
 async fn check_never_ran(peers: Peers<'_>, views: &[View<'_>], own: Identity) -> Result<(), Error> {
     let asked = views.iter().map(|view| timeout(CLUSTER_PROBE_TIMEOUT, past_role(peers, view.url, own)));
     if join_all(asked).await.into_iter().flatten().any(|role| role.is_some()) {
-        return Err(Error::Damaged { detail: format!("member {} came back without the data it had", own.id) });
+        return Err(Error::Damaged {
+            detail: format!("member {} came back without the data it had", own.id),
+        });
     }
     // A restored cluster has IDs that the options do not determine, and its survivors may lack a quorum.
     for other in views.iter().filter(|view| view.cluster_id != own.cluster_id) {
@@ -259,19 +263,20 @@ fn has_moved(options: &Options, views: &[View<'_>], own: Identity) -> bool {
 async fn fetch_identity(peers: Peers<'_>, url: &str) -> Result<Option<Identity>, String> {
     let (cluster_id, members) = list_members(peers, url, true).await?;
     let own = match own_entry(peers.options, &members) {
-        None => resolved_entry(&peers.options.peer_url, &members).await,
+        None => resolved_entry(peers.options, &members).await,
         found => found,
     };
     Ok(own.map(|member| Identity { id: MemberId(member.id), cluster_id }))
 }
 
-/// Returns the unstarted member whose peer URL is another spelling of `own_url`, such as its IP address.
-async fn resolved_entry<'a>(own_url: &str, members: &'a [pb::Member]) -> Option<&'a pb::Member> {
-    let (scheme, own) = own_url.split_once("://")?;
+/// Returns the member whose peer URL is another spelling of this member's, such as its IP address. Members
+/// that have started under another name are skipped, because a stale DNS record may point to them.
+async fn resolved_entry<'a>(options: &Options, members: &'a [pb::Member]) -> Option<&'a pb::Member> {
+    let (scheme, own) = options.peer_url.split_once("://")?;
     for member in members {
         let url = member.peer_ur_ls.concat();
         let Some((other_scheme, other)) = url.split_once("://") else { continue };
-        if member.name.is_empty() && other_scheme == scheme {
+        if (member.name.is_empty() || member.name == options.name) && other_scheme == scheme {
             let (ours, theirs) = (resolve(own).await, resolve(other).await);
             if ours.iter().any(|address| theirs.contains(address)) {
                 return Some(member);
@@ -406,19 +411,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_joining_member_is_found_by_the_address_of_its_peer_url() {
+        let options = Options::member("own", "/d", [("own".into(), "http://localhost:1".into())].into());
         for (name, url, expected) in [
             ("", "http://127.0.0.1:1", true),
+            ("own", "http://127.0.0.1:1", true),
             ("", "http://127.0.0.1:2", false),
             ("", "https://127.0.0.1:1", false),
             ("started", "http://127.0.0.1:1", false),
         ] {
             let members =
                 [pb::Member { name: name.into(), peer_ur_ls: vec![url.into()], ..Default::default() }];
-            assert_eq!(
-                resolved_entry("http://localhost:1", &members).await.is_some(),
-                expected,
-                "{name} {url}"
-            );
+            assert_eq!(resolved_entry(&options, &members).await.is_some(), expected, "{name} {url}");
         }
     }
 

@@ -19,7 +19,7 @@ use raft::{Dial, MemberId};
 use tokio::time::{Instant, timeout};
 
 use super::super::Peers;
-use super::{Stored, identify, list_members};
+use super::{Stored, identify, list_members, resolved_entry, view};
 use crate::Error;
 use crate::data_dir::{self, Identity, damage, known_peers, set_aside};
 use crate::limits::{CLUSTER_PROBE_TIMEOUT, REPLACE_PAUSE, REPLACE_RETRY_TIMEOUT, REPLACE_TIMEOUT};
@@ -116,7 +116,7 @@ async fn request_replacement(
     urls: &BTreeSet<String>,
 ) -> Result<MemberId, String> {
     let peer_url = peers.options.peer_url.clone();
-    let request = ReplaceRequest { cluster_id: old.cluster_id, member: old.id.0, peer_url };
+    let mut request = ReplaceRequest { cluster_id: old.cluster_id, member: old.id.0, peer_url };
     let mut last = "no peer was contacted".to_owned();
     let (begin, mut backoff) = (Instant::now(), retry::BRIEF.backoff());
     // Keep retrying, because the peers must first detect that this member is down and may have to elect a
@@ -126,7 +126,16 @@ async fn request_replacement(
             let Ok(mut member) = peers.members_client(url, REPLACE_TIMEOUT) else { continue };
             match timeout(REPLACE_TIMEOUT, member.replace(request.clone())).await {
                 Ok(Ok(response)) => return Ok(MemberId(response.into_inner().member)),
-                Ok(Err(status)) => last = format!("{url}: {}", status.message()),
+                Ok(Err(status)) => {
+                    last = format!("{url}: {}", status.message());
+                    // The cluster may know this member under another spelling of its URL.
+                    if status.code() == tonic::Code::NotFound
+                        && let Some(known) = view(peers, url, false).await
+                        && let Some(own) = resolved_entry(peers.options, &known.members).await
+                    {
+                        request.peer_url = own.peer_ur_ls.concat();
+                    }
+                }
                 Err(_elapsed) => last = format!("{url} did not respond"),
             }
         }
