@@ -5,7 +5,7 @@
 mod tls;
 mod tls_versions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -371,6 +371,11 @@ impl Options {
             let detail = format!("must list {} at {}, has {:?}", self.name, self.peer_url, self.members);
             return Err(Error::Options { option: "members", detail });
         }
+        // Members with the same URL would share an ID, and each might form a cluster by itself.
+        let mut seen = BTreeSet::new();
+        if let Some(url) = self.members.values().find(|url| !seen.insert(*url)) {
+            return Err(Error::Options { option: "members", detail: format!("has the duplicate URL {url}") });
+        }
         Ok(())
     }
 
@@ -403,6 +408,8 @@ mod tests {
             "members",
         );
         check(Options { client_urls: vec!["h:1".into()], ..Options::member("a", "/d", members) }, "urls");
+        let twins = ["a", "b"].map(|name| (name.to_owned(), "http://h:1".to_owned()));
+        check(Options::member("a", "/d", twins.into()), "members");
         let secure = BTreeMap::from([("a".to_owned(), "https://h:1".to_owned())]);
         check(Options::member("a", "/d", secure), "peer_tls");
     }
