@@ -268,7 +268,8 @@ impl Replicas {
     async fn start_member(&self, options: Options) -> Result<Server, Error> {
         on_disk(&options, |directory| Ok(check_format(directory).err()))?.map_or(Ok(()), Err)?;
         loop {
-            let content = on_disk(&options, |directory| replica::content(directory).map(Some))?;
+            let classify = || on_disk(&options, |directory| replica::content(directory).map(Some));
+            let content = classify()?;
             let mut options = options.clone();
             let name = options.name.clone();
             if content == Some(Content::Member) {
@@ -277,7 +278,12 @@ impl Replicas {
                 options.cluster_token = stored_token(&options)?.unwrap_or(options.cluster_token);
                 return claim(Server::start(options).await?).await;
             }
-            match self.wait(&name, &options.listen_peer, content != Some(Content::Remains)).await? {
+            let arrival = self.wait(&name, &options.listen_peer, content != Some(Content::Remains)).await?;
+            // Meanwhile, a volume may have been mounted, or another process may have begun to use the directory.
+            if classify()? != content {
+                continue;
+            }
+            match arrival {
                 Arrival::Create => {
                     on_disk(&options, replica::begin_creation)?;
                     options.cluster_token = stored_token(&options)?.unwrap_or_else(|| unique_token(&options));

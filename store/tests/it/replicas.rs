@@ -248,6 +248,18 @@ async fn a_cloned_disk_is_refused_and_a_lost_log_is_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_replica_does_not_set_aside_data_that_appeared_while_it_waited() {
+    let set = Set::new(2);
+    let sharing = set.options(1).configure(|it| it.data_dir = set.path(0));
+    let refused = tokio::select! {
+        started = soon(set.replicas.start(sharing)) => started.unwrap_err().to_string(),
+        started = set.replicas.start(set.options(0)) => panic!("{started:?}"),
+    };
+    assert!(refused.contains(&set.replicas.peers()[0].url), "{refused}");
+    assert!(!set.path(0).join("set-aside").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_is_created_again_has_a_new_id() {
     let set = Set { in_memory: true, ..Set::new(2) }.formed().await;
     let old = set.handle(0).cluster_id();
