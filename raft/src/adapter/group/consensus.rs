@@ -126,8 +126,9 @@ impl Consensus {
             RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
                 Error::Membership(error.to_string()).into()
             }
-            RaftError::APIError(ClientWriteError::PreconditionFailed(error)) => {
-                Error::Membership(error.to_string()).into()
+            // Another change came between the two entries of a voter change. A retry appends the second one.
+            RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => {
+                Error::Overloaded { what: "membership changes" }.into()
             }
             // The entry may have been written, or even committed, before openraft stopped.
             RaftError::Fatal(fatal) => {

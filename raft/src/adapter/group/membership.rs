@@ -107,7 +107,7 @@ impl Membership {
             Some((_, false)) => {}
         }
         self.wait_caught_up(id).await?;
-        self.change("promoting a learner", ChangeMembers::AddVoterIds(BTreeSet::from([id.0])), true).await
+        self.change("promoting a learner", ChangeMembers::AddVoterIds(BTreeSet::from([id.0]))).await
     }
 
     pub(super) async fn remove(&self, id: MemberId) -> Result<Outcome, Refusal> {
@@ -130,10 +130,8 @@ impl Membership {
         let ids = BTreeSet::from([id.0]);
         match self.consensus.members().get(&id) {
             None => self.already_changed().await,
-            Some((_, true)) => self.change("removing a voter", ChangeMembers::RemoveVoters(ids), false).await,
-            Some((_, false)) => {
-                self.change("removing a learner", ChangeMembers::RemoveNodes(ids), false).await
-            }
+            Some((_, true)) => self.change("removing a voter", ChangeMembers::RemoveVoters(ids)).await,
+            Some((_, false)) => self.change("removing a learner", ChangeMembers::RemoveNodes(ids)).await,
         }
     }
 
@@ -151,7 +149,7 @@ impl Membership {
         if new.peer_url != old.peer_url {
             self.check_new_url(&new.peer_url, None)?;
         }
-        self.change("updating a member", ChangeMembers::SetNodes(BTreeMap::from([(id.0, new)])), true).await
+        self.change("updating a member", ChangeMembers::SetNodes(BTreeMap::from([(id.0, new)]))).await
     }
 
     /// Fails with a retryable error while another edit is in progress, as openraft does.
@@ -241,12 +239,12 @@ impl Membership {
         &self,
         action: &'static str,
         change: ChangeMembers<u64, Member>,
-        retain: bool,
     ) -> Result<Outcome, Refusal> {
         let raft = self.consensus.raft.clone();
         // A voter change takes two log entries, and openraft appends the second from within this future.
         // Spawn the future, so that the change completes even if the caller is canceled.
-        let changing = async move { raft.change_membership(change, retain).await };
+        // Any voter change completes an abandoned removal, so none may retain former voters as learners.
+        let changing = async move { raft.change_membership(change, false).await };
         let changing =
             tasks::run_to_completion("membership change", self.consensus.log_filter.apply(changing));
         let changed = changing.await.unwrap_or(Err(RaftError::Fatal(Fatal::Stopped)));
@@ -266,7 +264,7 @@ impl Membership {
     /// Leaves a joint configuration that a previous leader did not complete.
     pub(crate) async fn leave_joint(&self) {
         let second = ChangeMembers::AddVoterIds(BTreeSet::new());
-        match self.change("completing a membership change", second, false).await {
+        match self.change("completing a membership change", second).await {
             Ok(_) => tracing::info!("completed a membership change started by a previous leader"),
             Err(refusal) => tracing::debug!(?refusal, "could not complete the pending membership change yet"),
         }
