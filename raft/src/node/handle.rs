@@ -42,6 +42,7 @@ struct Limits {
     propose: Duration,
     read: Duration,
     leader_wait: Duration,
+    silence: Duration,
 }
 
 impl Handle {
@@ -58,6 +59,7 @@ impl Handle {
             propose: Duration::from_millis(options.propose_timeout_ms),
             read: Duration::from_millis(options.read_timeout_ms),
             leader_wait: Duration::from_millis(options.leader_wait_ms),
+            silence: Duration::from_millis(options.election_timeout_max_ms),
         };
         let proposals = Arc::new(Semaphore::new(limits::PROPOSALS_MAX));
         let is_leader_unreachable = Arc::default();
@@ -211,7 +213,9 @@ impl Handle {
 
     /// Removes a voter or learner, whose ID must not be reused. Does nothing if it is not a member.
     pub async fn remove(&self, id: MemberId) -> Result<(), Error> {
-        self.change(Request::Remove(id)).await
+        // The leader first waits for the other voters to respond, and then for their contact to be stable.
+        let wait = limits::STABLE_CONTACT_MIN + 2 * self.limits.silence;
+        self.execute(Request::Remove(id), self.limits.propose + wait).await.map(drop)
     }
 
     /// Updates a member's name and URLs.

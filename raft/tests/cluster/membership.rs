@@ -65,9 +65,11 @@ async fn a_removal_relies_only_on_voters_that_have_been_responsive_for_a_while()
     assert_eq!(leader.status().term, term, "a refused removal causes no election");
 
     let restarted = tokio::time::Instant::now();
+    // The wait does not count against the caller's propose timeout.
+    cluster.propose_timeout_ms = 1_000;
     cluster.start(flapping).await;
     wait_for("its return", || leader.status().responsive.contains(&MemberId(flapping))).await;
-    leader.remove(healthy).await.unwrap();
+    cluster.handle(flapping).remove(healthy).await.unwrap();
     assert!(restarted.elapsed() > Duration::from_secs(4));
 }
 

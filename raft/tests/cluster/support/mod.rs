@@ -310,6 +310,8 @@ impl Drop for Running {
 
 /// Members of one group, numbered from one.
 pub struct Cluster {
+    /// Applies to members that start later.
+    pub propose_timeout_ms: u64,
     directory: TempDir,
     addresses: BTreeMap<u64, SocketAddr>,
     machines: BTreeMap<u64, Arc<Journal>>,
@@ -407,6 +409,7 @@ impl Cluster {
     ) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = Self {
+            propose_timeout_ms: 8_000,
             directory,
             addresses: BTreeMap::new(),
             machines: BTreeMap::new(),
@@ -440,7 +443,7 @@ impl Cluster {
             log_keep_bytes: 32 << 20,
             snapshot_entries: 100_000,
             snapshot_bytes: 256 << 10,
-            propose_timeout_ms: 8_000,
+            propose_timeout_ms: self.propose_timeout_ms,
             read_timeout_ms: 15_000,
             leader_wait_ms: 6_000,
             ..Options::default()
