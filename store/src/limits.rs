@@ -594,6 +594,9 @@ pub const AUTH_CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
 /// a corruption alarm was disarmed.
 pub const ALARM_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a member tries to catch up before it lists alarms. Well below etcdctl's timeout of 5 s.
+pub const ALARM_LIST_WAIT: Duration = Duration::from_secs(1);
+
 /// Tokio's event interval: the number of scheduler ticks between polls for I/O and timers under load. A
 /// longer interval batches more proposals into each log append. Tokio's default of 61 yields about 40 per
 /// append, and 600 performs no better than this value.

@@ -18,7 +18,7 @@ use store_client::Error;
 use tokio::time::timeout;
 
 use super::{Handle, Maintenance};
-use crate::limits::ALARM_TIMEOUT;
+use crate::limits::{ALARM_LIST_WAIT, ALARM_TIMEOUT};
 use crate::machine::command::Command;
 use crate::mvcc::alarms::{Alarm, PROMOTION_REQUEST};
 
@@ -43,6 +43,14 @@ impl<'a> Maintenance<'a> {
         }
         alarms.extend(self.corrupt_members().into_iter().map(|id| (id.0, CORRUPT)));
         alarms
+    }
+
+    /// Catches up before alarms are listed, because one may just have been raised or disarmed through another
+    /// member. The wait is short, because operators need the list most when this member cannot catch up.
+    pub(crate) async fn prepare_alarm_list(self) {
+        if self.member.is_ready() && self.member.leadership_now().leader.is_some() {
+            let _elapsed = timeout(ALARM_LIST_WAIT, self.refresh_alarms()).await;
+        }
     }
 
     /// Raises a manual alarm.

@@ -43,6 +43,9 @@ impl pb::maintenance_server::Maintenance for Api {
     async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
         use pb::alarm_request::AlarmAction;
         let is_get = request.get_ref().action == i32::from(AlarmAction::Get);
+        if is_get {
+            self.handle.maintenance().prepare_alarm_list().await;
+        }
         let (allow, needs) =
             if is_get { (Allow::AnyUser, Needs::ReadyVoter) } else { (Allow::Root, Needs::Latest) };
         let api = self.authorize_with(&request, allow, needs).await?;

@@ -126,3 +126,19 @@ async fn every_member_accepts_writes_as_soon_as_an_alarm_is_disarmed() {
         follower.put("k", "v").await.unwrap();
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_member_lists_an_alarm_as_soon_as_it_changes() {
+    let cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    let follower = connect(&cluster.options[&cluster.follower(&leader)].client_urls[0]).await;
+    let leader = connect(&cluster.options[&leader].client_urls[0]).await;
+    // This call waits until the follower is ready.
+    assert_eq!(alarm(&follower, AlarmAction::Get, 0, 0).await, []);
+    for _ in 0..20 {
+        alarm(&leader, AlarmAction::Activate, 7, NO_SPACE).await;
+        assert_eq!(alarm(&follower, AlarmAction::Get, 0, 0).await, [(7, NO_SPACE)]);
+        alarm(&leader, AlarmAction::Deactivate, 7, NO_SPACE).await;
+        assert_eq!(alarm(&follower, AlarmAction::Get, 0, 0).await, []);
+    }
+}
