@@ -8,7 +8,7 @@ use rustls::{
 };
 use webpki::{
     CertRevocationList, EndEntityCert, Error, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage,
-    RequiredEkuNotFoundContext, RevocationOptionsBuilder, UnknownStatusPolicy, VerifiedPath,
+    RequiredEkuNotFoundContext, VerifiedPath,
 };
 use x509_parser::{certificate::X509Certificate, time::ASN1Time, x509::X509Version};
 
@@ -50,27 +50,20 @@ impl Requirements<'_> {
         intermediates: &[CertificateDer<'_>],
     ) -> Result<(), Error> {
         let end_entity = EndEntityCert::try_from(&leaf.normalized)?;
-        // webpki never sees a leaf that is itself trusted, and does not look up a leaf in a CRL for CAs.
-        for list in self.revocation_lists.iter().filter(|list| list.issuer() == end_entity.issuer()) {
-            if list.find_serial(end_entity.serial())?.is_some() {
-                return Err(Error::CertRevoked);
-            }
-        }
+        self.check_revocation(end_entity.issuer(), end_entity.serial())?;
         if self.roots.certificates.iter().any(|trusted| trusted == original) {
             return self.check(original).map(drop);
         }
         let algorithms = leaf.algorithms();
         let algorithms: Vec<_> =
             algorithms.iter().map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm).collect();
-        let lists: Vec<_> = self.revocation_lists.iter().collect();
-        let revocation = RevocationOptionsBuilder::new(&lists).ok();
         let path = end_entity.verify_for_usage(
             &algorithms,
             &self.roots.anchors,
             intermediates,
             self.now,
             CheckedWithPath,
-            revocation.map(|options| options.with_status_policy(UnknownStatusPolicy::Allow).build()),
+            None,
             Some(&|path| self.check_path(original, path)),
         );
         path.map(drop)
@@ -81,6 +74,7 @@ impl Requirements<'_> {
         self.check(leaf)?;
         let mut depth = 0;
         for intermediate in path.intermediate_certificates() {
+            self.check_revocation(intermediate.issuer(), intermediate.serial())?;
             check_issuer(&self.check(&intermediate.der())?, depth)?;
             depth += 1;
         }
@@ -93,6 +87,18 @@ impl Requirements<'_> {
             return Err(Error::UnsupportedCriticalExtension);
         }
         check_issuer(&root, depth)
+    }
+
+    /// Looks up a certificate in the lists that name its issuer. As in etcd, the lists are trusted like the
+    /// roots. webpki would verify their signatures, and so reject all certificates of a new CA that has the
+    /// name of the old one.
+    fn check_revocation(&self, issuer: &[u8], serial: &[u8]) -> Result<(), Error> {
+        for list in self.revocation_lists.iter().filter(|list| list.issuer() == issuer) {
+            if list.find_serial(serial)?.is_some() {
+                return Err(Error::CertRevoked);
+            }
+        }
+        Ok(())
     }
 
     /// Parses a certificate at any position of the chain, and checks its validity period and usage.

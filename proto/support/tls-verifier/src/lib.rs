@@ -9,7 +9,7 @@
 //! | loading a certificate and its key | [`certified_key`], [`resolver`] |
 //! | matching a certificate against a name | [`Leaf`] |
 //!
-//! webpki builds the chain and checks signatures, name constraints and CRLs. It implements the rules of the
+//! webpki builds the chain and checks signatures and name constraints. It implements the rules of the
 //! public web, so this crate adjusts it in both directions:
 //!
 //! 1. A leaf certificate may be version 1 or 2, or be marked as a CA. An intermediate certificate must be a

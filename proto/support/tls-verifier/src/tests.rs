@@ -298,6 +298,11 @@ fn a_revoked_certificate_is_rejected() {
         };
         assert_eq!(refusal(serial), Some(CertificateError::Revoked.into()), "{chain:?}");
         assert_eq!(refusal(9), None, "{chain:?}");
+
+        let of_previous_ca = list(&issue(0, &[Ca], None), 9, scope);
+        let verifier = ClientVerifier::new(issued[0].roots()).unwrap();
+        let verifier = verifier.with_revocation_lists(&[of_previous_ca]).unwrap();
+        assert!(verifier.verify_client_cert(leaf, &intermediates, UnixTime::now()).is_ok(), "{chain:?}");
     }
 }
 
