@@ -133,11 +133,20 @@ fn majority_verdict(responses: &BTreeMap<MemberId, (bool, Option<u32>)>) -> Verd
     Verdict { hash, corrupt }
 }
 
+/// Returns the `corrupt` members that reported no hash. They stay corrupt, because a corrupt member stops.
+fn unverified(
+    mut corrupt: Vec<MemberId>,
+    responses: &BTreeMap<MemberId, (bool, Option<u32>)>,
+) -> Vec<MemberId> {
+    corrupt.retain(|id| matches!(responses.get(id), Some((_, None))));
+    corrupt
+}
+
 /// On the leader, runs the check at the configured interval.
 pub async fn run(member: Handle) -> Result<(), Error> {
     let interval = Duration::from_secs(member.options().hash_check_interval_s);
     let mut next = Instant::now() + interval.min(HASH_CHECK_FIRST);
-    // Start as `true` so that a new leader publishes its first result, which clears any corruption that the
+    // Start as `true` so that a new leader publishes its first result, which replaces the one that the
     // previous leader reported.
     let mut was_reported = true;
     loop {
@@ -177,6 +186,7 @@ async fn check(member: &Handle, was_reported: &mut bool) -> Result<(), Error> {
             verdict.corrupt.extend(suspects);
         }
     }
+    verdict.corrupt.extend(unverified(member.maintenance().corrupt_members(), &all));
     if verdict.corrupt.is_empty() && !*was_reported {
         return Ok(());
     }
@@ -217,6 +227,12 @@ async fn send_verdict(member: &Handle, url: &str, revisions: Revisions, verdict:
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_member_is_corrupt_until_it_reports_a_hash_or_is_removed() {
+        let responses = [(1, Some(5)), (2, None), (3, None)].map(|(id, hash)| (MemberId(id), (true, hash)));
+        assert_eq!(unverified([1, 2, 4].map(MemberId).to_vec(), &responses.into()), [MemberId(2)]);
+    }
 
     #[test]
     fn only_a_majority_of_voters_decides() {
