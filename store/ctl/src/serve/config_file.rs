@@ -47,6 +47,7 @@ pub fn read(path: &Path) -> Result<Flags, Error> {
     let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
     let Content { arguments, unknown_keys } = arguments(&text).map_err(wrong)?;
     let parsed = without_empty_variables(Arguments::command())
+        .args_override_self(true)
         .try_get_matches_from(arguments)
         .and_then(|matches| Arguments::from_arg_matches(&matches));
     // Keep only the first line of clap's error. The rest is usage text.
@@ -85,8 +86,10 @@ fn arguments(text: &str) -> Result<Content, String> {
     }
     let Value::Object(file) = file else { return Err("expected a YAML mapping of flags".to_owned()) };
     let command = <Arguments as clap::CommandFactory>::command();
-    let (mut arguments, mut unknown_keys) = (Vec::new(), Vec::new());
+    let (mut arguments, mut from_tables, mut unknown_keys) = (Vec::new(), Vec::new(), Vec::new());
     for (key, value) in file {
+        // Go ignores the case of keys.
+        let key = key.to_ascii_lowercase();
         let Some((group, prefix)) = TLS_TABLES.iter().find(|(group, _)| *group == key) else {
             match key.as_str() {
                 "config-file" => return Err("config-file cannot be nested".to_owned()),
@@ -105,6 +108,7 @@ fn arguments(text: &str) -> Result<Content, String> {
             }
         };
         for (field, value) in fields {
+            let field = field.to_ascii_lowercase();
             // The addresses of clients are never compared with their certificates.
             if prefix.is_empty() && field == "skip-client-san-verification" {
                 continue;
@@ -113,9 +117,11 @@ fn arguments(text: &str) -> Result<Content, String> {
             let flag = renamed.map_or_else(|| format!("{prefix}{field}"), |(_, _, flag)| (*flag).to_owned());
             // Convert unknown TLS fields to flags too, so that parsing fails. Ignoring a misspelled access
             // restriction would be unsafe.
-            arguments.extend(argument(&flag, value)?);
+            from_tables.extend(argument(&flag, value)?);
         }
     }
+    // The last value wins. etcd reads the TLS flags only from their sections.
+    arguments.append(&mut from_tables);
     Ok(Content { arguments, unknown_keys })
 }
 
@@ -130,10 +136,14 @@ fn argument(flag: &str, value: Value) -> Result<Option<String>, String> {
     let text = |value: Value| match value {
         Value::String(text) => Ok(text),
         Value::Bool(is) => Ok(is.to_string()),
-        Value::Number(number) if DURATIONS.contains(&flag.trim_start_matches("experimental-")) => {
-            Ok(format!("{number}ns"))
+        Value::Number(number) => {
+            let unit = if DURATIONS.contains(&flag.trim_start_matches("experimental-")) { "ns" } else { "" };
+            // Helm writes large integers as in `1.048576e+07`. An `f64` prints them without a fraction.
+            Ok(match number.as_f64().filter(|_| number.is_f64()) {
+                Some(float) => format!("{float}{unit}"),
+                None => format!("{number}{unit}"),
+            })
         }
-        Value::Number(number) => Ok(number.to_string()),
         Value::Null | Value::Array(_) | Value::Object(_) => Err(format!("{flag} has an invalid value")),
     };
     let value = match value {
@@ -309,11 +319,26 @@ tls-max-version: 'TLS1.3'
     fn files_that_etcd_accepts_are_accepted() {
         let skips = "client-transport-security: {skip-client-san-verification: true}\n\
                      peer-transport-security: {skip-client-san-verification: true}";
-        for (text, name) in
-            [("", "default"), ("# name: a\n", "default"), ("name: a\nname: b", "b"), (skips, "default")]
-        {
+        for (text, name) in [
+            ("", "default"),
+            ("Name: a", "a"),
+            ("# name: a\n", "default"),
+            ("name: a\nname: b", "b"),
+            (skips, "default"),
+        ] {
             assert_eq!(written(text).unwrap().name, name, "{text}");
         }
+    }
+
+    #[test]
+    fn integers_may_have_an_exponent() {
+        assert_eq!(written("max-request-bytes: 4.194304e+06").unwrap().max_request_bytes, 4 << 20);
+    }
+
+    #[test]
+    fn a_tls_section_overrides_the_top_level() {
+        let flags = written("client-transport-security: {Trusted-CA-File: a}\ntrusted-ca-file: b").unwrap();
+        assert_eq!(flags.trusted_ca_file.unwrap(), Path::new("a"));
     }
 
     #[test]

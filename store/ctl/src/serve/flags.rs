@@ -388,7 +388,11 @@ impl Flags {
             ([], None) => return Err(refuse("listen-peer-urls", "at least one is needed")),
             _ => return Err(refuse(flag, "a member can have only one peer URL")),
         };
-        let members = initial_members(&self.initial_cluster, &self.name, &peer_url);
+        // As in etcd, the default value follows `--name` even if it is spelled out.
+        let is_default =
+            self.name != "default" && self.initial_cluster == [format!("default={DEFAULT_PEER_URL}")];
+        let listed: &[String] = if is_default { &[] } else { &self.initial_cluster };
+        let members = initial_members(listed, &self.name, &peer_url);
         options.members = members.map_err(|why| refuse("initial-cluster", &why.to_string()))?;
         // The other members derive this member's ID from the spelling in `--initial-cluster`.
         let is_own = |listed: &&String| {
@@ -665,6 +669,12 @@ mod tests {
             (1000, 7, true)
         );
         assert_eq!(options.data_dir, Path::new("b.kontiki"));
+    }
+
+    #[test]
+    fn the_default_initial_cluster_follows_the_name() {
+        let options = options(&["--name=b", "--initial-cluster=default=http://localhost:2380"]).unwrap();
+        assert_eq!(options.members, BTreeMap::from([("b".to_owned(), DEFAULT_PEER_URL.to_owned())]));
     }
 
     #[test]
