@@ -80,7 +80,7 @@ impl<'a> Maintenance<'a> {
     }
 
     /// Whether a replicated `CORRUPT` alarm is active.
-    pub(crate) fn is_cluster_corrupt(self) -> bool {
+    pub fn is_cluster_corrupt(self) -> bool {
         let is_member = |id| self.member.raft().status().members.contains_key(&MemberId(id));
         let is_active = |it: &Alarm| it.kind == CORRUPT && (it.by_hand || is_member(it.member));
         self.member.machine().alarms().iter().any(is_active)

@@ -142,8 +142,11 @@ impl apiserver::membership::Membership for Members {
         let name = name.unwrap_or(&self.options.name);
         let id = removable(&members, name)?;
         // Delete the Lease first, because a server cannot write after removing itself. If the removal fails,
-        // the server recreates its Lease.
-        presence::forget(&self.registry, name).await?;
+        // the server recreates its Lease. A store whose members have diverged rejects the deletion, and needs the
+        // removal to recover.
+        if !self.member.maintenance().is_cluster_corrupt() {
+            presence::forget(&self.registry, name).await?;
+        }
         let removal = pb::MemberRemoveRequest { id };
         ClusterClient::new(self.store.clone()).member_remove(removal).await.map_err(of_store)?;
         info!(server = name, "a server was removed");
