@@ -4,13 +4,13 @@ use std::io::Write;
 
 use async_recursion::async_recursion as boxed;
 use proto::etcd::etcdserverpb as pb;
-use proto::etcd::etcdserverpb::kv_client::KvClient;
 use proto::etcd::v3electionpb::election_client::ElectionClient;
 use proto::etcd::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
 
 use super::GlobalFlags;
-use super::session::{DEFAULT_TTL_S, interrupted, with_lease};
+use super::session::{DEFAULT_TTL_S, PAUSE_MIN, Session, interrupted, with_session};
 use crate::Error;
+use crate::connection::AuthenticatedChannel;
 use crate::output::kv_responses;
 
 /// Campaign in a leader election until interrupted, or observe it
@@ -53,32 +53,50 @@ async fn campaign(
     proposal: String,
     out: &mut (dyn Write + Send),
 ) -> Result<(), Error> {
-    let connection = global.connection.resolved().await?;
-    let channel = connection.connect_without_timeout().await?;
-    let mut client = ElectionClient::new(channel.clone());
-    let work = async |lease| {
-        let request = CampaignRequest { name: name.into(), lease, value: proposal.into() };
+    let work = async |session: Session| {
+        let request = CampaignRequest { name: name.into(), lease: session.lease, value: proposal.into() };
+        let campaign = |channel: AuthenticatedChannel, request: CampaignRequest| async move {
+            ElectionClient::new(channel).campaign(request).await
+        };
         let elected = tokio::select! {
-            elected = client.campaign(request) => elected?.into_inner().leader.unwrap_or_default(),
+            elected = session.call(request, campaign) => elected?.leader.unwrap_or_default(),
             stop = interrupted() => return stop.and(Err(Error::Failed("context canceled".to_owned()))),
         };
-        let request = pb::RangeRequest { key: elected.key.clone(), ..Default::default() };
-        print(global, &KvClient::new(channel.clone()).range(request).await?.into_inner(), out)?;
+        print(global, &session.get(elected.key.clone()).await?, out)?;
         let outcome = interrupted().await;
-        let mut client = ElectionClient::new(connection.renewed_channel(&channel).await?);
-        client.resign(ResignRequest { leader: Some(elected) }).await?;
+        let resign = |channel: AuthenticatedChannel, request: ResignRequest| async move {
+            ElectionClient::new(channel).resign(request).await
+        };
+        session.call(ResignRequest { leader: Some(elected) }, resign).await?;
         outcome
     };
-    with_lease(&connection, &channel, DEFAULT_TTL_S, work).await
+    with_session(&global.connection, DEFAULT_TTL_S, work).await
 }
 
 async fn listen(global: &GlobalFlags, name: String, out: &mut (dyn Write + Send)) -> Result<(), Error> {
-    let mut client = ElectionClient::new(global.connection.connect_without_timeout().await?);
-    let mut leaders = client.observe(LeaderRequest { name: name.into() }).await?.into_inner();
-    while let Some(leader) = leaders.message().await? {
-        let kvs: Vec<_> = leader.kv.into_iter().collect();
-        let count = i64::try_from(kvs.len()).expect("there is at most one key");
-        print(global, &pb::RangeResponse { header: leader.header, kvs, count, more: false }, out)?;
+    let mut connection = global.connection.resolved().await?;
+    let (mut started, mut printed) = (false, None);
+    loop {
+        let observe = async {
+            let mut client = ElectionClient::new(connection.connect_without_timeout().await?);
+            let mut leaders = client.observe(LeaderRequest { name: name.clone().into() }).await?.into_inner();
+            started = true;
+            while let Some(leader) = leaders.message().await? {
+                // A new stream begins with the current leader.
+                if std::mem::replace(&mut printed, leader.kv.clone()) == leader.kv {
+                    continue;
+                }
+                let kvs: Vec<_> = leader.kv.into_iter().collect();
+                let count = i64::try_from(kvs.len()).expect("there is at most one key");
+                print(global, &pb::RangeResponse { header: leader.header, kvs, count, more: false }, out)?;
+            }
+            Ok::<(), Error>(())
+        };
+        let ended = observe.await;
+        match ended {
+            Err(error) if started && error.is_transient() => connection.try_next_endpoint(),
+            ended => return ended,
+        }
+        tokio::time::sleep(PAUSE_MIN).await;
     }
-    Ok(())
 }

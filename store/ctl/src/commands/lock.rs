@@ -5,14 +5,14 @@ use std::io::Write;
 use std::os::unix::ffi::OsStringExt;
 
 use async_recursion::async_recursion as boxed;
-use proto::etcd::etcdserverpb::{RangeRequest, kv_client::KvClient};
 use proto::etcd::v3lockpb as pb;
 use proto::etcd::v3lockpb::lock_client::LockClient;
 use tokio::process::Command;
 
 use super::GlobalFlags;
-use super::session::{interrupted, with_lease};
+use super::session::{Session, interrupted, with_session};
 use crate::Error;
+use crate::connection::AuthenticatedChannel;
 use crate::output::kv_responses;
 
 /// Acquire a lock, and hold it until a command ends or until interrupted
@@ -34,30 +34,31 @@ pub struct Lock {
 #[boxed]
 pub async fn run(lock: Lock, out: &mut (dyn Write + Send)) -> Result<(), Error> {
     let Lock { global, ttl, name, command } = lock;
-    let connection = global.connection.resolved().await?;
-    let channel = connection.connect_without_timeout().await?;
-    let mut client = LockClient::new(channel.clone());
-    let work = async |lease| {
-        let request = pb::LockRequest { name: name.into(), lease };
+    let work = async |session: Session| {
+        let request = pb::LockRequest { name: name.into(), lease: session.lease };
+        let lock = |channel: AuthenticatedChannel, request: pb::LockRequest| async move {
+            LockClient::new(channel).lock(request).await
+        };
         let locked = tokio::select! {
-            locked = client.lock(request) => locked?.into_inner(),
+            locked = session.call(request, lock) => locked?,
             stop = interrupted() => return stop.and(Err(Error::Failed("context canceled".to_owned()))),
         };
         let outcome = match command.split_first() {
             Some((program, arguments)) => run_program(program, arguments, &locked).await,
             None => {
-                let request = RangeRequest { key: locked.key.clone(), ..Default::default() };
-                let held = KvClient::new(channel.clone()).range(request).await?.into_inner();
+                let held = session.get(locked.key.clone()).await?;
                 global.print(&kv_responses::get(&held, global.style()), out)?;
                 out.flush()?;
                 interrupted().await
             }
         };
-        let mut client = LockClient::new(connection.renewed_channel(&channel).await?);
-        client.unlock(pb::UnlockRequest { key: locked.key }).await?;
+        let unlock = |channel: AuthenticatedChannel, request: pb::UnlockRequest| async move {
+            LockClient::new(channel).unlock(request).await
+        };
+        session.call(pb::UnlockRequest { key: locked.key }, unlock).await?;
         outcome
     };
-    with_lease(&connection, &channel, ttl, work).await
+    with_session(&global.connection, ttl, work).await
 }
 
 async fn run_program(

@@ -18,6 +18,7 @@ mod copies;
 mod forms;
 mod images;
 mod members;
+mod sessions;
 mod tls;
 mod users;
 mod watching;
