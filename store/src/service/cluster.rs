@@ -107,6 +107,10 @@ impl pb::cluster_server::Cluster for Api {
         let linearizable = request.get_ref().linearizable;
         let needs = if linearizable { Needs::Latest } else { Needs::ReadyVoter };
         self.authorize_with(&request, Allow::AnyUser, needs).await?;
+        if !linearizable {
+            // etcd serves no client before it has published its own name and URLs.
+            self.handle.members().announced().await;
+        }
         self.prepare_list(linearizable).await?;
         Ok(Response::new(pb::MemberListResponse { header: self.header_now(), members: self.members() }))
     }

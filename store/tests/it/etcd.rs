@@ -281,10 +281,10 @@ async fn past_events_are_batched_and_a_negative_start_revision_is_rejected() {
 }
 
 /// Lists the members through a member that has just started.
-async fn listed_by(url: &str) -> Vec<pb::Member> {
+async fn listed_by(url: &str, linearizable: bool) -> Vec<pb::Member> {
     let channel = tonic::transport::Endpoint::from_shared(url.to_owned()).unwrap().connect_lazy();
     let mut cluster = pb::cluster_client::ClusterClient::new(channel);
-    cluster.member_list(pb::MemberListRequest { linearizable: true }).await.unwrap().into_inner().members
+    cluster.member_list(pb::MemberListRequest { linearizable }).await.unwrap().into_inner().members
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -292,12 +292,17 @@ async fn the_first_member_list_includes_the_local_client_urls() {
     for _ in 0..5 {
         let directory = tempfile::tempdir().unwrap();
         let (_server, url) = serve(directory.path()).await;
-        assert_eq!(listed_by(&url).await[0].client_ur_ls, [url]);
+        assert_eq!(listed_by(&url, true).await[0].client_ur_ls, [url]);
     }
-    let cluster = Cluster::start_on(crate::single::quick, simulated_disk()).await;
-    for url in &cluster.client_urls {
-        let listed = listed_by(url).await;
-        assert!(listed.iter().any(|member| member.client_ur_ls.contains(url)), "{url} is not in {listed:?}");
+    for linearizable in [true, false] {
+        let cluster = Cluster::start_on(crate::single::quick, simulated_disk()).await;
+        for url in &cluster.client_urls {
+            let listed = listed_by(url, linearizable).await;
+            assert!(
+                listed.iter().any(|member| member.client_ur_ls.contains(url)),
+                "{url} is not in {listed:?}"
+            );
+        }
     }
 }
 
