@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use store::{Tls, TlsFiles};
@@ -35,9 +37,15 @@ impl TestCa {
 
     /// Issues a localhost certificate for either client or server use.
     pub fn issue(&self, name: &str) -> Issued {
+        self.issue_for(name, Vec::new())
+    }
+
+    /// Issues a localhost certificate that is restricted to `usages`, if there are any.
+    pub fn issue_for(&self, name: &str, usages: Vec<ExtendedKeyUsagePurpose>) -> Issued {
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(names).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
+        params.extended_key_usages = usages;
         let key = key_pair::generate().unwrap();
         let cert = params.signed_by(&key, &self.issuer).unwrap();
         Issued { cert: cert.pem(), key: key.serialize_pem() }

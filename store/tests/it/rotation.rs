@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use proto::etcd::etcdserverpb as pb;
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use store::{Options, Tls};
 use store_client::Kv;
 use tonic::transport::{Channel, Endpoint};
@@ -89,16 +90,15 @@ fn secure(options: Options, tls: Tls) -> Options {
 async fn members_connect_with_a_separate_client_certificate() {
     let scratch = tempfile::tempdir().unwrap();
     let authority = TestCa::new("ours");
-    let [server, client] = ["server", "client"].map(|name| {
+    let [server, client] = [("server", ServerAuth), ("client", ClientAuth)].map(|(name, usage)| {
         let files = Files::new(&scratch.path().join(name));
-        files.issue(&authority.issue(name));
+        files.issue(&authority.issue_for(name, vec![usage]));
         files
     });
     server.trust(&[&authority]);
     let mut files = server.tls().files.unwrap();
     files.outgoing = Some((client.path("cert.pem"), client.path("key.pem")));
-    let mut tls = Tls::from_files(files).unwrap();
-    tls.allowed_clients.common_names = vec!["client".to_owned()];
+    let tls = Tls::from_files(files).unwrap();
     let cluster = Cluster::start_with(|options| secure(options, tls.clone())).await;
     put_with_retries(&cluster.handle("a"), "k", "1").await;
     cluster.agree().await;
