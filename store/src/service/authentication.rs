@@ -105,7 +105,7 @@ impl Api {
             return Err(error::no_leader());
         }
         let check_role = || match needs {
-            Needs::ReadyVoter | Needs::Latest if self.handle.raft().is_learner() => Err(error::learner()),
+            Needs::ReadyVoter | Needs::Latest if self.is_learner() => Err(error::learner()),
             Needs::Nothing | Needs::Ready | Needs::ReadyVoter | Needs::Latest => Ok(()),
         };
         check_role()?;
@@ -119,6 +119,13 @@ impl Api {
             Box::pin(self.handle.read_index()).await.map_err(error::status)?;
         }
         Ok(())
+    }
+
+    /// Whether clients see this member as a learner. One that was added as a voter already serves them while it
+    /// waits for its promotion.
+    fn is_learner(&self) -> bool {
+        self.handle.raft().is_learner()
+            && !self.handle.members().requested_promotions().contains(&self.handle.member_id())
     }
 
     /// Reauthenticates the caller for one request on a stream.

@@ -132,6 +132,14 @@ async fn a_joining_member_refuses_embedded_reads() {
     invoke(server.client_routes(), "grpc.health.v1.Health/Check").await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_added_voter_serves_clients_as_soon_as_it_is_ready() {
+    let (scene, server) = Scene::start(false).await;
+    scene.is_connected.send_replace(true);
+    server.handle().ready().await.unwrap();
+    invoke(server.client_routes(), "etcdserverpb.Cluster/MemberList").await.unwrap();
+}
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Absence {
     Joining,
