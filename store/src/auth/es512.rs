@@ -19,7 +19,7 @@ pub struct Keys {
 
 impl Keys {
     /// Reads keys from PEM. The public key is derived from the private key if it is not given.
-    pub fn read(private: Option<&str>, public: Option<&str>) -> Result<Self, String> {
+    pub(super) fn read(private: Option<&str>, public: Option<&str>) -> Result<Self, String> {
         let read_private = |pem| {
             let key = key_pair::from_pem(pem).ok()?;
             EcdsaKeyPair::from_private_key_der(&ECDSA_P521_SHA512_FIXED_SIGNING, key.serialized_der()).ok()
