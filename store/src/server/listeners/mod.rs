@@ -21,12 +21,12 @@ use listener::{Limits, Listener, Pool, WhenFull};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{self, AddressFamily, SocketType, sockopt};
 use rustix::process::{Resource, getrlimit};
+use tasks::TaskSet;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 use tonic::transport::server::Connected;
 
 use crate::Error;
@@ -113,19 +113,18 @@ pub struct Setup<'a> {
 #[derive(Clone, Default)]
 pub struct Drain {
     begun: CancellationToken,
-    connections: TaskTracker,
+    connections: TaskSet,
 }
 
 impl Drain {
     /// Creates a drain that begins when `begun` is canceled.
     pub fn new(begun: CancellationToken) -> Self {
-        Self { begun, connections: TaskTracker::new() }
+        Self { begun, connections: TaskSet::new() }
     }
 
     /// Rejects new connections, and waits until the others have finished their calls.
     pub async fn run(&self) {
         self.begun.cancel();
-        self.connections.close();
         self.connections.wait().await;
     }
 }
@@ -246,7 +245,7 @@ impl Port {
             let (transport, router, handshake) = (transport.clone(), router.clone(), handshake.clone());
             let deadline = Instant::now() + first_request_max;
             // With a child token, connections do not contend for the lock inside the shared one.
-            let (draining, open) = (drain.begun.child_token(), drain.connections.token());
+            let (draining, open) = (drain.begun.child_token(), drain.connections.guard());
             async move {
                 let _open = open;
                 let accepting = draining.run_until_cancelled(timeout_at(deadline, handshake.accept(stream)));
