@@ -5,11 +5,16 @@ use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED_SIGNING, EcdsaKeyPair, KeyPai
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{DecodingKey, DecodingKeyKind};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 /// The JWS name of the algorithm.
 pub const NAME: &str = "ES512";
+
+#[derive(Deserialize)]
+struct Header {
+    alg: String,
+}
 
 /// A public key and, optionally, its private key.
 pub struct Keys {
@@ -46,8 +51,8 @@ impl Keys {
     /// Returns the claims of a token with a valid signature.
     pub fn verify<T: DeserializeOwned>(&self, token: &str) -> Option<T> {
         let [header, claims, _] = token.splitn(4, '.').collect::<Vec<_>>()[..] else { return None };
-        let is_valid = key_pair::jwt::is_signed_with_es512(token, &self.point)
-            && decode::<serde_json::Value>(header)?["alg"] == NAME;
+        let is_valid =
+            key_pair::jwt::is_signed_with_es512(token, &self.point) && decode::<Header>(header)?.alg == NAME;
         is_valid.then(|| decode(claims))?
     }
 }

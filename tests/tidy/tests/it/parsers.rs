@@ -30,6 +30,7 @@ const ALLOWED: &[(&str, &str)] = &[
     // is the only type that resets serde_json's depth limit.
     ("node-agent/cri-client/src/remote.rs", "serde_json"),
     ("proto/support/key-pair/src/jwt.rs", "serde_json"),
+    ("store/src/auth/es512.rs", "serde_json"),
     ("store/src/auth/jwt.rs", "jwt"),
     ("store/src/backup/directory.rs", "serde_json"),
     ("store/src/data_dir/format.rs", "serde_json"),
