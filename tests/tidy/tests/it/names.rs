@@ -51,6 +51,7 @@ const RULES: &[Rule] = &[
             // These files pass connections that they established themselves to tonic.
             "control-plane/operations/src/http.rs",
             "store/client/src/remote/tls.rs",
+            "store/src/member/failover/scenarios.rs",
             // This file serves connections with hyper directly, because a put costs about 12% more with
             // tonic's server.
             "store/src/server/listeners/transport.rs",
@@ -71,7 +72,7 @@ const RULES: &[Rule] = &[
             // Opens TCP connections for tonic.
             "store/client/src/remote/tls.rs",
             // Tests that connect over HTTP/2, which gRPC requires.
-            "control-plane/src/testing/secrecy_tests/",
+            "control-plane/src/testing/connection.rs",
             "tests/",
             "/tests.rs",
         ],
