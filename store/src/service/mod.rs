@@ -105,7 +105,7 @@ impl Services {
             .add_service(pb::auth_server::AuthServer::new(api.clone()))
             .add_service(HistoryServer::new(api.clone()))
             .add_service(v3lockpb::lock_server::LockServer::new(api.clone()))
-            .add_service(election_server(api))
+            .add_service(v3electionpb::election_server::ElectionServer::new(api.clone()))
             .add_service(HealthServer::new(health::WhenReady::new(api)))
             .add_service(pb::cluster_server::ClusterServer::new(api.clone()));
         let options = self.handle.options();
@@ -155,12 +155,7 @@ fn lease_server(api: &Api) -> pb::lease_server::LeaseServer<Api> {
     pb::lease_server::LeaseServer::new(api.clone()).max_decoding_message_size(LEASE_REQUEST_BYTES_MAX)
 }
 
-fn election_server(api: &Api) -> v3electionpb::election_server::ElectionServer<Api> {
-    v3electionpb::election_server::ElectionServer::new(api.clone())
-        .max_decoding_message_size(message_bytes_max(&api.handle))
-}
-
-/// Returns the maximum size of a KV, Watch or Election request message, and of a fragment of a watch response.
+/// Returns the maximum size of a KV or Watch request message, and of a fragment of a watch response.
 fn message_bytes_max(handle: &Handle) -> usize {
     handle.options().request_bytes_max.saturating_add(GRPC_OVERHEAD_BYTES)
 }

@@ -8,7 +8,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::cluster::wait_until;
-use crate::single::{listen, serve};
+use crate::single::serve;
 
 struct Store {
     _server: Server,
@@ -188,16 +188,4 @@ async fn the_request_size_limit_applies_to_elections_but_not_to_reads() {
     };
     let read = pb::TxnRequest { compare: vec![compare], ..Default::default() };
     pb::kv_client::KvClient::new(store.channel.clone()).txn(read).await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_raised_request_size_limit_applies_to_elections() {
-    let options = store::Options::in_memory().configure(|it| it.request_bytes_max = 5 << 20);
-    let (server, address) = listen(options).await;
-    let mut client = ElectionClient::new(crate::alarms::connect(&format!("http://{address}")).await);
-    // With its other fields, the message exceeds gRPC's default limit.
-    let value = vec![0; 4 << 20].into();
-    client.campaign(election::CampaignRequest { name: "e".into(), lease: 0, value }).await.unwrap();
-    drop(client);
-    server.stop().await.unwrap();
 }
