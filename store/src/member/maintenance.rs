@@ -157,6 +157,11 @@ impl<'a> Maintenance<'a> {
                 let _receiver_closed = member.send_or_give_up(&pieces, Err(client_error));
             }
         };
+        // Start before the caller does, which could otherwise wait for pieces on the last blocking thread.
+        if let Ok(turn) = member.shared.maintenance.snapshots.clone().try_acquire_owned() {
+            tokio::task::spawn_blocking(move || export(member, pieces, Ok(turn)));
+            return Ok(receiver);
+        }
         tasks::detach_on(&self.member.shared.runtime, "snapshot", async move {
             let turn = tokio::select! {
                 biased;
