@@ -105,6 +105,7 @@ impl Endpoint {
             let names: Vec<_> =
                 members.into_iter().map(|one| one.name).filter(|name| !name.is_empty()).collect();
             let mut state = old.clone();
+            state.enter_store(self.store.cluster_id());
             state.observe(&names, &self.name, &report);
             if let Some(query) = request {
                 apply(&mut state, query)?;

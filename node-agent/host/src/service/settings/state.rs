@@ -20,6 +20,9 @@ pub(super) struct State {
     pub(super) failure: Option<String>,
     /// All servers, by name. A server that `kontiki run` did not start has no report.
     pub(super) servers: BTreeMap<String, Option<Report>>,
+    /// The cluster ID of the store that this state was written to. A restore changes it. It is 0 after a
+    /// write by version 0.1.0, which drops the field.
+    pub(super) store_id: u64,
 }
 
 /// The settings that a server runs with.
@@ -41,6 +44,14 @@ pub struct Difference {
 }
 
 impl State {
+    /// Discards a change that was in progress before a restore. The restored server defines the settings.
+    pub(super) fn enter_store(&mut self, store_id: u64) {
+        if ![0, store_id].contains(&std::mem::replace(&mut self.store_id, store_id)) {
+            self.change.clear();
+            self.applied.clear();
+        }
+    }
+
     /// Records the current members, and the report of one of them.
     pub(super) fn observe(&mut self, members: &[String], server: &str, report: &Report) {
         self.servers.insert(server.to_owned(), Some(report.clone()));
@@ -239,6 +250,21 @@ mod tests {
         report(&mut state, "a b", "a", "x=1");
         state.finish_turn("a", &Values::new(), None);
         assert_eq!((state.turn(), &state.settings), (None, &values("x=1")));
+    }
+
+    #[test]
+    fn a_restore_discards_the_change_in_progress() {
+        for (store_id, server, turn, stored) in [
+            (0, "b", Some("b"), "x=1"),
+            (2, "b", Some("b"), "x=1"),
+            (1, "a", None, "x=3"),
+            (1, "b", None, "x=3"),
+        ] {
+            let mut state = State { store_id, ..halfway() };
+            state.enter_store(2);
+            report(&mut state, server, server, "x=3");
+            assert_eq!((state.turn(), &state.settings), (turn, &values(stored)), "{store_id} {server}");
+        }
     }
 
     #[test]
