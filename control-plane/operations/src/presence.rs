@@ -153,6 +153,10 @@ impl Presence {
             self.settings.servers = live;
             let config_maps = GroupVersionResource::new("", "v1", "configmaps");
             upsert(&self.registry, config_maps, self.settings.config_map()).await?;
+            if let Some(binding) = self.settings.node_binding() {
+                let bindings = GroupVersionResource::new("rbac.authorization.k8s.io", "v1", "rolebindings");
+                upsert(&self.registry, bindings, binding).await?;
+            }
             self.is_published = true;
         }
         Ok(())

@@ -1,19 +1,32 @@
 //! A node: CRI runtime, node agent, service proxy, network policies, cluster DNS and routes to the other
 //! nodes, in one process.
+//!
+//! After a cluster restore, all of these parts stop and start again, so no part needs to handle a restore
+//! itself. Containers and volumes are adopted, as at any start.
 
 mod start;
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use async_recursion::async_recursion as boxed;
 use network::{dns_redirect::DnsRedirect, policy::Enforcer};
 use node_agent::cri;
-use operations::{files::failed, join::maintenance, settings::ranges};
+use operations::{
+    files::failed,
+    join::{self, maintenance},
+    settings::ranges,
+};
 use tasks::{Failure, TaskSet};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use crate::{Options, dns_process, ingress_proxy, remote_nodes::RemoteNodes, volumes};
+
+/// Time that the parts of a node have to stop, so that a part that hangs cannot prevent the next start.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a node could not start or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +78,9 @@ pub enum Error {
     /// The named task exited unexpectedly.
     #[error("{0} exited unexpectedly")]
     Ended(&'static str),
+    /// The named tasks did not stop in time.
+    #[error("these tasks did not stop: {}", .0.join(", "))]
+    StopTimeout(Vec<&'static str>),
 }
 
 impl Error {
@@ -92,6 +108,7 @@ impl Error {
 /// # }
 /// ```
 pub struct Agent {
+    options: Options,
     tasks: TaskSet<Error>,
     handle: node_agent::agent::Handle,
     _lock: Option<std::fs::File>,
@@ -106,8 +123,7 @@ impl Agent {
         let lock = maintenance::lock(&options.operations())?;
         let tasks = TaskSet::new();
         let handle = start::start(&options, &tasks).await?;
-        info!(node = options.name, address = %options.address, "node started");
-        Ok(Self { tasks, handle, _lock: lock })
+        Ok(Self { options, tasks, handle, _lock: lock })
     }
 
     /// Waits until the node has reported that it is ready.
@@ -116,14 +132,22 @@ impl Agent {
         self.handle.ready().await;
     }
 
-    /// Runs until `shutdown` is canceled or a task fails. Pods keep running in either case.
+    /// Runs until `shutdown` is canceled or a task fails. Pods keep running in either case. If the cluster is
+    /// restored, the node discards its state and starts again.
     #[boxed]
-    pub async fn run(self, shutdown: CancellationToken) -> Result<(), Error> {
-        self.tasks.run(&shutdown, None).await.map_err(|failure| match failure {
-            Failure::Failed(error) => error,
-            Failure::Ended(part) => Error::Ended(part),
-            Failure::StopTimeout(_) => unreachable!("the shutdown has no time limit"),
-        })
+    pub async fn run(mut self, shutdown: CancellationToken) -> Result<(), Error> {
+        loop {
+            match self.tasks.run(&shutdown, Some(STOP_TIMEOUT)).await {
+                Ok(()) => return Ok(()),
+                Err(Failure::Failed(Error::Join(join::Error::Restored))) => {}
+                Err(Failure::Failed(error)) => return Err(error),
+                Err(Failure::Ended(part)) => return Err(Error::Ended(part)),
+                Err(Failure::StopTimeout(parts)) => return Err(Error::StopTimeout(parts)),
+            }
+            info!("the cluster was restored: the node starts again, and its containers keep running");
+            self.tasks = TaskSet::new();
+            self.handle = start::start(&self.options, &self.tasks).await?;
+        }
     }
 }
 

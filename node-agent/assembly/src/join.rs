@@ -29,7 +29,8 @@ pub async fn prepare(options: Options, invitation: Option<Invitation>) -> Result
     let Some(joined) = node::prepare(&options.operations(), invitation, &validate).await? else {
         return Ok(options);
     };
-    let options = options.joined_as(&joined);
+    // The agent looks up the cluster's encryption at each start, because a restore can change it.
+    let options = Options { pod_encryption: options.pod_encryption, ..options.joined_as(&joined) };
     node::save_agent_options(&options.data_dir, &options)?;
     Ok(options)
 }
@@ -62,6 +63,14 @@ impl Options {
             server_key: self.server_key.clone(),
             address: self.address,
         }
+    }
+
+    /// Applies the join state as it is now, if the node has joined.
+    pub(crate) fn with_join_state(self) -> Result<Self, Error> {
+        Ok(match JoinState::read(&self.data_dir)? {
+            Some(joined) => self.joined_as(&joined),
+            None => self,
+        })
     }
 
     fn joined_as(self, joined: &JoinState) -> Self {

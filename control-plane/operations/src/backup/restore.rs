@@ -390,10 +390,11 @@ fn create_store(
 
 /// Returns the revision increment for a restore. It is derived from the clock: with a fixed increment, the
 /// revision would go backward when a backup is restored twice, or an older one after a newer one. A fixed
-/// increment is the fallback if the clock is wrong.
+/// increment is the fallback if the clock is wrong. It varies too, because nodes tell restores apart by it.
 fn bump(revision: i64, made_unix_ms: u64, now_unix_ms: u64) -> i64 {
     let by_clock = (now_unix_ms as i64).saturating_mul(REVISIONS_PER_MS).saturating_sub(revision);
-    if now_unix_ms >= made_unix_ms && by_clock > 0 { by_clock } else { BUMP_DEFAULT }
+    let fallback = BUMP_DEFAULT + (now_unix_ms as i64).rem_euclid(BUMP_DEFAULT);
+    if now_unix_ms >= made_unix_ms && by_clock > 0 { by_clock } else { fallback }
 }
 
 /// Whether the store was restored from a backup, and [`clean_up`] has not finished yet.
@@ -517,5 +518,6 @@ mod tests {
         ] {
             assert!(revision > after_writes, "{case}");
         }
+        assert_ne!(restored(500, MADE, 1000), restored(500, MADE, 2000), "twice with a clock that is behind");
     }
 }

@@ -76,6 +76,14 @@ impl Settings {
         options.domain.clone_from(&self.domain);
     }
 
+    /// Takes the settings of a restored cluster, and returns whether they differ. A node verifies its CAs and
+    /// servers separately, so they are kept.
+    pub(super) fn replace(&mut self, restored: Self) -> bool {
+        let restored =
+            Self { ca: self.ca.clone(), servers: self.servers.clone(), port: self.port, ..restored };
+        std::mem::replace(self, restored) != *self
+    }
+
     /// Returns the inputs for a node's address detection.
     pub(super) fn network(&self) -> Network {
         let servers = self.servers.iter().map(SocketAddr::ip).collect();
@@ -98,6 +106,19 @@ impl Settings {
             "apiVersion": "v1", "kind": "ConfigMap",
             "metadata": {"namespace": NAMESPACE, "name": NAME},
             "data": {"kubeconfig": kubeconfig.to_string(), "settings": json!(self).to_string()},
+        })
+    }
+
+    /// Builds the RoleBinding that lets nodes read the ConfigMap again after a restore, without a join token.
+    pub(crate) fn node_binding(&self) -> Option<Value> {
+        let group = "rbac.authorization.k8s.io";
+        (self.apis == registry::Apis::Kubernetes).then(|| {
+            json!({
+                "apiVersion": format!("{group}/v1"), "kind": "RoleBinding",
+                "metadata": {"namespace": NAMESPACE, "name": "kontiki:node-cluster-info"},
+                "roleRef": {"apiGroup": group, "kind": "Role", "name": "kontiki:cluster-info"},
+                "subjects": [{"apiGroup": group, "kind": "Group", "name": api::identity::NODES}],
+            })
         })
     }
 

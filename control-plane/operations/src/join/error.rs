@@ -138,6 +138,9 @@ pub enum Error {
          renew it"
     )]
     ClockSet,
+    /// The cluster was restored, so the agent must discard its state and start again.
+    #[error("the cluster was restored")]
+    Restored,
     /// The machine's address has changed.
     #[error("the address of this machine has changed from {old} to {new}: restart to use it")]
     Moved {

@@ -1,4 +1,5 @@
-//! Background maintenance of a node's cluster connection: renews certificates and tracks the server list.
+//! Background maintenance of a node's cluster connection: renews certificates, tracks the server list, and
+//! reads the cluster settings again after a restore.
 
 use std::{
     fs::File,
@@ -10,10 +11,16 @@ use std::{
     time::Duration,
 };
 
-use api::protected::{CLUSTER_CA, SERVER_ENDPOINTS};
-use client::{Informers, clock::Reading, error::chain, grpc::Remote, informer::Selection};
+use api::{
+    identity::CERTIFIED_ADDRESSES,
+    protected::{CLUSTER_CA, SERVER_ENDPOINTS},
+};
+use client::{Client, Informers, clock::Reading, error::chain, grpc::Remote, informer::Selection};
 use jiff::Timestamp;
-use k8s_openapi::api::{core::v1::ConfigMap, discovery::v1::EndpointSlice};
+use k8s_openapi::api::{
+    core::v1::{ConfigMap, Node},
+    discovery::v1::EndpointSlice,
+};
 use parking_lot::Mutex;
 use retry::Policy;
 use tokio::{net::TcpStream, time::Instant};
@@ -23,6 +30,8 @@ use tracing::{info, warn};
 use super::{
     Error,
     cluster_ca::Announcement,
+    cluster_info::{self, Settings},
+    identity,
     invitation::{Session, host_and_port},
     node::{self, JoinState},
     previous_certificate,
@@ -90,7 +99,8 @@ impl NodeMaintenance {
             why = Box::pin(self.maintain_certificates()) => Err(why),
             () = Box::pin(self.follow_ca(&informers)) => Ok(()),
             () = Box::pin(self.rediscover(&informers)) => Ok(()),
-            () = Box::pin(self.certify_address()) => Ok(()),
+            () = Box::pin(self.certify_address(&informers)) => Ok(()),
+            why = Box::pin(self.follow_restore(&informers)) => Err(why),
             () = Box::pin(self.confirm_servers()) => Ok(()),
             left = Box::pin(self.follow(&informers)) => Err(left),
         }
@@ -218,21 +228,75 @@ impl NodeMaintenance {
         let options = self.options.lock().clone();
         let (session, address) = (signing::session(&options)?, host_and_port(address));
         let api = session.http.objects(&address).await?;
-        crate::identity::verify(&api, &options.data_dir, &options.name).await?;
+        identity::verify(&api, &options.data_dir, &options.name).await?;
         let slice = api.protected::<EndpointSlice>(&SERVER_ENDPOINTS).await?;
         self.set_servers(&slice.map(|slice| servers(&slice)).unwrap_or_default()).await;
         Ok(())
     }
 
-    /// Obtains a serving certificate after an address change. Never returns.
-    async fn certify_address(&self) {
+    /// Returns only if a restore has changed the settings that the agent runs with. Each restore starts the
+    /// agent again, so one check is enough.
+    async fn follow_restore(&self, informers: &Informers) -> Error {
+        self.own_node(informers).await;
+        let mut backoff = retry::SLOW.backoff();
+        loop {
+            match Box::pin(self.refresh_settings()).await {
+                Ok(true) => return Error::Restored,
+                Ok(false) => return std::future::pending().await,
+                Err(why) => warn!(error = chain(&why), "cannot check the cluster settings"),
+            }
+            backoff.wait().await;
+        }
+    }
+
+    /// Replaces the saved cluster settings if they are from before a restore. Returns whether they changed.
+    pub(super) async fn refresh_settings(&self) -> Result<bool, Error> {
+        let Some(joined) = &self.joined else { return Ok(false) };
+        let (api, options) = (Client::new(self.remote.clone()), self.options.lock().clone());
+        let record = identity::verify(&api, &options.data_dir, &options.name).await?;
+        let generation = identity::restore_generation(&record);
+        if joined.lock().generation == generation {
+            return Ok(false);
+        }
+        let settings = Settings::of(&cluster_info::get(&api).await?)?;
+        let mut joined = joined.lock();
+        let mut next = JoinState::clone(&joined);
+        next.generation = generation;
+        let has_changed = next.cluster.replace(settings);
+        next.write(&options.data_dir)?;
+        *joined = next;
+        Ok(has_changed)
+    }
+
+    /// Waits until the cluster is reachable and has this node.
+    async fn own_node(&self, informers: &Informers) -> Arc<Node> {
+        let name = self.options.lock().name.clone();
+        let nodes = informers.select::<Node>(Selection::of_fields(&format!("metadata.name={name}")));
+        let mut changes = nodes.changes();
+        loop {
+            if let Some(node) = nodes.by_name(&name) {
+                return node;
+            }
+            changes.next().await;
+        }
+    }
+
+    /// Obtains a serving certificate if the current one, or the cluster's record of it, has another address.
+    /// Never returns.
+    async fn certify_address(&self, informers: &Informers) {
+        if self.joined.is_none() {
+            return std::future::pending().await;
+        }
+        let options = self.options.lock().clone();
+        let mut is_due = !signing::certifies_address(&options) || {
+            let node = self.own_node(informers).await;
+            client::volumes::annotation(&node.metadata, CERTIFIED_ADDRESSES)
+                .is_some_and(|all| all.split(',').all(|one| one.trim().parse() != Ok(options.address)))
+        };
         // Each denied request leaves a CertificateSigningRequest behind for an hour.
         let (mut pause, mut backoff) = (SEARCH_INTERVAL, retry::SLOW.backoff());
-        loop {
+        while is_due {
             let options = self.options.lock().clone();
-            if self.joined.is_none() || signing::certifies_address(&options) {
-                return std::future::pending().await;
-            }
             // The certificate request is approved only if it comes from the node's new address. Sending it to
             // loopback or the virtual IP could give it a different source address.
             if let Some(server) = self.reachable_server().await {
@@ -243,6 +307,7 @@ impl NodeMaintenance {
                 };
                 match Box::pin(obtained).await {
                     Ok(()) => {
+                        is_due = false;
                         info!(address = %options.address, "the node has a certificate for its new address")
                     }
                     Err(why) => {
@@ -253,6 +318,7 @@ impl NodeMaintenance {
             }
             tokio::time::sleep(pause).await;
         }
+        std::future::pending().await
     }
 
     /// Returns the first known server that accepts a connection.
@@ -333,10 +399,7 @@ impl NodeMaintenance {
 /// certificate, does not prove that the API is available.
 async fn probe(options: &NodeOptions, url: &str) -> Result<(), Error> {
     let remote = Remote::connect(&[url.to_owned()], &options.tls()?)?;
-    client::Client::new(Arc::new(remote))
-        .namespaced::<EndpointSlice>("default")
-        .get_opt("kubernetes")
-        .await?;
+    Client::new(Arc::new(remote)).namespaced::<EndpointSlice>("default").get_opt("kubernetes").await?;
     Ok(())
 }
 

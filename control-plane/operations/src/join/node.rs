@@ -61,6 +61,10 @@ pub struct JoinState {
     /// that a wrong list cannot isolate the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) last_working: Option<String>,
+    /// The restore generation in which `cluster` was last read. Both are written together, so an agent that
+    /// crashes or is off during a restore reads the settings at its next start.
+    #[serde(default)]
+    pub(super) generation: i64,
 }
 
 impl JoinState {
@@ -191,7 +195,7 @@ async fn join(
         given if given.is_loopback() => invitation.own_address(&cluster, FLAG).await?,
         given => given,
     };
-    let mut joined = JoinState { name, address, cluster, last_working: None };
+    let mut joined = JoinState { name, address, cluster, last_working: None, generation: 0 };
     let options = joined.configure(options);
     validate(&joined)?;
     identity::reset(&options.data_dir)?;

@@ -7,7 +7,7 @@ use client::{Client, grpc::Remote};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
     certificates::v1::CertificateSigningRequest,
-    core::v1::{ConfigMap, Node, Secret},
+    core::v1::{ConfigMap, Namespace, Node, Secret},
 };
 use kontiki::{ControlPlane, Options};
 use tempfile::TempDir;
@@ -281,6 +281,33 @@ async fn a_node_registers_once_with_its_taints_and_can_be_revoked() {
         .unwrap();
     let refused = async { while !request_json().await.is_err_and(|why| why.is(401)) {} };
     tokio::time::timeout(std::time::Duration::from_secs(30), refused).await.unwrap();
+    cluster.server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_reads_the_cluster_settings_again_only_after_a_restore() {
+    let cluster = Cluster::start().await;
+    let options = cluster.join(1, "n1", &cluster.token(Role::Node).await).await.unwrap();
+    let saved = || node::JoinState::read(&options.data_dir).unwrap().unwrap();
+    // Each call stands for a new agent, which knows only what is on disk.
+    let refresh = async || NodeMaintenance::new(&options, remote(&options)).unwrap().refresh_settings().await;
+    for _restore in 0..2 {
+        let mut joined = saved();
+        joined.cluster.pod_encryption = Some(crate::PodEncryption::WireGuard);
+        joined.write(&options.data_dir).unwrap();
+        assert!(!refresh().await.unwrap());
+
+        let admin = cluster.server.client();
+        let namespaces = admin.all::<Namespace>();
+        let revision = namespaces.get("kube-system").await.unwrap().metadata.resource_version;
+        let stamp =
+            serde_json::json!({"metadata": {"annotations": {(crate::lineage::GENERATION): revision}}});
+        namespaces.merge("kube-system", &stamp).await.unwrap();
+        // The server may not have granted the permission yet.
+        let changed = async { while !matches!(refresh().await, Ok(true)) {} };
+        tokio::time::timeout(std::time::Duration::from_secs(30), Box::pin(changed)).await.unwrap();
+        assert_eq!(saved().cluster.pod_encryption, None);
+    }
     cluster.server.stop().await.unwrap();
 }
 

@@ -1,10 +1,12 @@
 //! A simulated node machine and its restartable agent.
 
+use std::future::pending;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use futures::FutureExt as _;
 use node_agent::{Agent, Neighbor, Prober, backup::Engine};
 use node_sim::{Disk, Machine, Watches};
 use operations::identity::Guard;
@@ -86,15 +88,29 @@ impl Node {
         let (data_dir, engine) = (self.data_dir.clone(), self.volume_engine.clone());
         world.spawn(self.host, || {
             Box::pin(async move {
-                let mut objects = server::client(0..servers);
-                if let Some(data_dir) = data_dir {
-                    objects = Arc::new(Guard::new(objects, &data_dir, machine.name()));
-                }
-                let prepare = Box::new(move |agent: Agent| {
-                    engine.into_iter().fold(agent.with_prober(Arc::new(Ping)), Agent::with_volume_engine)
-                });
-                let ended =
-                    machine.run_agent_with(objects, Watches::Own, CancellationToken::new(), prepare).await;
+                // Like a real node, the agent starts again after a restore.
+                let ended = loop {
+                    let (mut objects, mut restored) = (server::client(0..servers), pending().boxed());
+                    if let Some(data_dir) = &data_dir {
+                        let guard = Guard::new(objects, data_dir, machine.name());
+                        restored = guard.restored().boxed();
+                        objects = Arc::new(guard);
+                    }
+                    let engine = engine.clone();
+                    let prepare = Box::new(move |agent: Agent| {
+                        engine.into_iter().fold(agent.with_prober(Arc::new(Ping)), Agent::with_volume_engine)
+                    });
+                    let stop = CancellationToken::new();
+                    let mut agent = machine.run_agent_with(objects, Watches::Own, stop.clone(), prepare);
+                    tokio::select! {
+                        biased;
+                        ended = &mut agent => break ended,
+                        () = restored => stop.cancel(),
+                    }
+                    if let ended @ Err(_) = agent.await {
+                        break ended;
+                    }
+                };
                 updates.lock().ended = Some(format!("{ended:?}"));
             })
         });

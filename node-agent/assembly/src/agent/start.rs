@@ -15,12 +15,12 @@ use network::{
 use node_agent::{HealthCheck, StreamHandler, WriteMetrics, cri};
 use operations::{
     identity::Guard,
-    join::{address::OwnAddress, maintenance::NodeMaintenance},
+    join::{self, address::OwnAddress, maintenance::NodeMaintenance},
     settings::{Component, ranges},
 };
 use tasks::TaskSet;
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::{
     Error, Options, dns_process, ingress_proxy, metrics, peers, remote_nodes::RemoteNodes, resolver, tunnel,
@@ -62,8 +62,12 @@ struct Parts {
 
 /// Starts all parts as `tasks`. The node agent is last, because it depends on the others.
 pub(super) async fn start(options: &Options, tasks: &TaskSet<Error>) -> Result<node_agent::Handle, Error> {
+    let options = &options.clone().with_join_state()?;
     let connection = Arc::new(Remote::connect(&options.servers, &options.tls()?)?);
     let objects = Arc::new(Guard::new(connection.clone(), &options.data_dir, &options.name));
+    let restored = tasks.stop_signal().clone().run_until_cancelled_owned(objects.restored());
+    let restored = restored.map(|seen| seen.map_or(Ok(()), |()| Err(join::Error::Restored.into())));
+    tasks.spawn_essential("the check for a restored cluster", restored);
     let runtime = start_runtime(options, tasks).await?;
     let public_key = match &runtime {
         ContainerRuntime::BuiltIn { network, .. } => peers::start_wireguard(options, network).await?,
@@ -85,7 +89,7 @@ pub(super) async fn start(options: &Options, tasks: &TaskSet<Error>) -> Result<n
     if let ContainerRuntime::BuiltIn { network, .. } = &runtime {
         node.maintain_routes(network.clone());
     }
-    node.start_agent(Parts {
+    let handle = node.start_agent(Parts {
         runtime,
         certificates,
         own_address,
@@ -93,7 +97,9 @@ pub(super) async fn start(options: &Options, tasks: &TaskSet<Error>) -> Result<n
         remote_nodes,
         policies,
         ingress_metrics,
-    })
+    })?;
+    info!(node = options.name, address = %options.address, "node started");
+    Ok(handle)
 }
 
 async fn start_runtime(options: &Options, tasks: &TaskSet<Error>) -> Result<ContainerRuntime, Error> {
@@ -123,7 +129,7 @@ impl Wiring<'_> {
 
     /// Stops the node when the machine's address changes.
     fn monitor_address(&self) -> Result<Option<OwnAddress>, Error> {
-        let own_address = operations::join::node::own_address(&self.options.operations())?;
+        let own_address = join::node::own_address(&self.options.operations())?;
         if let Some(own) = own_address.clone() {
             let changed = self.stop().run_until_cancelled_owned(own.changed());
             let changed = changed.map(|moved| moved.map_or(Ok(()), |why| Err(Error::from(why))));

@@ -15,6 +15,11 @@ fn two_old_servers_accept_no_write_after_a_restore() {
 }
 
 #[test]
+fn agents_forget_the_old_cluster_and_adopt_their_containers_after_each_restore() {
+    simulate(BINARY, "--recovery --seeds 2 --in-order --operations undo-pod-deletion,undo-pod-deletion");
+}
+
+#[test]
 fn moves_lose_no_write() {
     let printed = simulate(BINARY, "--recovery --seeds 1 --steps 4 --operations move-volume");
     assert!(printed.contains("Move by Request Succeeded"), "{printed}");

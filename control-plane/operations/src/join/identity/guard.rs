@@ -1,10 +1,10 @@
 //! Prevents a node from acting on the state of a different cluster, or of a cluster in which another machine
-//! has taken over its Node object.
+//! has taken over its Node object, and detects that the cluster was restored.
 
 use std::{
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     },
 };
@@ -22,6 +22,7 @@ use bytes::Bytes;
 use client::{Client, error::chain};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
@@ -82,18 +83,31 @@ fn follow(record: &str, namespace: &Namespace, file: &Path) -> Result<String, Mi
     Ok(followed.iter().take(GENERATIONS_MAX).fold(id, |text, one| format!("{text} {one}")))
 }
 
+/// Returns the current restore generation from the result of [`verify`], or 0 if there was no restore.
+pub(crate) fn restore_generation(record: &str) -> i64 {
+    record.split_whitespace().nth(1).and_then(|word| word.parse().ok()).unwrap_or(0)
+}
+
 /// Wraps a node's API connection. While [`verify`] fails, the wrapper reports the API as unavailable. The
 /// node keeps its pods running in that state (invariant N1).
 ///
 /// Verification runs for each new list and watch. This covers a switch to another server, which terminates
 /// all watches. It also runs for each `NotFound` response, because that response may trigger a cleanup. The
 /// first cluster that responds is trusted on first use.
+///
+/// A guard serves a single restore generation. Once it sees another, it refuses all requests, so that nothing
+/// that the agent derived from the old cluster is applied to the restored one. See [`Self::restored`].
 pub struct Guard {
     api: Client,
     data_dir: PathBuf,
     name: String,
     /// Whether a verification has succeeded with no mismatch detected since.
     is_trusted: AtomicBool,
+    /// Whether the servers were unavailable since the last verification, as they are during every restore.
+    had_outage: AtomicBool,
+    /// The restore generation of the first verification.
+    generation: OnceLock<i64>,
+    restored: CancellationToken,
     /// How many verifications have started.
     started: AtomicU64,
     /// Sequence number and result of the last completed verification.
@@ -108,9 +122,30 @@ impl Guard {
             data_dir: data_dir.to_owned(),
             name: name.to_owned(),
             is_trusted: AtomicBool::new(false),
+            had_outage: AtomicBool::new(false),
+            generation: OnceLock::new(),
+            restored: CancellationToken::new(),
             started: AtomicU64::new(0),
             last: Mutex::new((0, Ok(()))),
         }
+    }
+
+    /// Waits until the cluster has been restored. The agent must then start again, with a new guard.
+    pub fn restored(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.restored.clone().cancelled_owned()
+    }
+
+    /// Like [`Self::verified`], for writes without a resource version. A retry of such a write can reach a
+    /// restored cluster before any watch does.
+    async fn verified_since_outage(&self) -> Result<&dyn Objects, Status> {
+        if self.had_outage.load(SeqCst) {
+            self.verify().await?;
+        }
+        self.verified().await
+    }
+
+    fn note_failure(&self, status: &Status) {
+        self.had_outage.fetch_or(status.code >= 500, SeqCst);
     }
 
     async fn verified(&self) -> Result<&dyn Objects, Status> {
@@ -127,25 +162,31 @@ impl Guard {
         let mut last = self.last.lock().await;
         if last.0 <= arrived {
             let number = self.started.fetch_add(1, SeqCst) + 1;
-            let outcome = verify(&self.api, &self.data_dir, &self.name).await;
-            match &outcome {
-                Ok(record) => self.trust(record),
-                Err(Error::Identity(_)) => self.is_trusted.store(false, SeqCst),
-                Err(_) => {}
+            let outcome =
+                verify(&self.api, &self.data_dir, &self.name).await.and_then(|record| self.trust(&record));
+            if matches!(outcome, Err(Error::Identity(_) | Error::Restored)) {
+                self.is_trusted.store(false, SeqCst);
             }
-            *last = (number, outcome.map(drop).map_err(|why| Status::unavailable(chain(&why))));
+            self.had_outage.store(outcome.is_err(), SeqCst);
+            *last = (number, outcome.map_err(|why| Status::unavailable(chain(&why))));
         }
         last.1.clone()
     }
 
-    fn trust(&self, record: &str) {
-        self.is_trusted.store(true, SeqCst);
+    fn trust(&self, record: &str) -> Result<(), Error> {
         let file = self.data_dir.join(FILE);
         if read_optional(&file).ok().flatten().as_deref() != Some(record)
             && let Err(why) = write_private(&file, record.as_bytes())
         {
             warn!(error = chain(&why), "cannot record the ID of the node's cluster");
         }
+        let generation = restore_generation(record);
+        if *self.generation.get_or_init(|| generation) != generation {
+            self.restored.cancel();
+            return Err(Error::Restored);
+        }
+        self.is_trusted.store(true, SeqCst);
+        Ok(())
     }
 }
 
@@ -168,12 +209,14 @@ impl Objects for Guard {
     }
 
     async fn list(&self, scope: &Scope, options: &ListOptions) -> Result<List, Status> {
-        let list = self.verified().await?.list(scope, options).await?;
+        let list =
+            self.verified().await?.list(scope, options).await.inspect_err(|why| self.note_failure(why))?;
         self.verify().await.map(|()| list)
     }
 
     async fn watch(&self, scope: &Scope, options: &WatchOptions) -> Result<WatchStream, Status> {
-        let stream = self.verified().await?.watch(scope, options).await?;
+        let stream =
+            self.verified().await?.watch(scope, options).await.inspect_err(|why| self.note_failure(why))?;
         self.verify().await.map(|()| stream)
     }
 
@@ -192,11 +235,14 @@ impl Objects for Guard {
         body: Bytes,
         options: &WriteOptions,
     ) -> Result<Bytes, Status> {
-        self.verified().await?.patch(target, kind, body, options).await
+        // A heartbeat is harmless, and must not wait for a verification on a server that hangs.
+        let is_heartbeat = target.scope.resource.resource == "leases";
+        let api = if is_heartbeat { self.verified().await } else { self.verified_since_outage().await };
+        api?.patch(target, kind, body, options).await
     }
 
     async fn delete(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
-        self.verified().await?.delete(target, body, options).await
+        self.verified_since_outage().await?.delete(target, body, options).await
     }
 
     async fn delete_collection(
@@ -206,7 +252,7 @@ impl Objects for Guard {
         body: Bytes,
         options: &WriteOptions,
     ) -> Result<(), Status> {
-        self.verified().await?.delete_collection(scope, selectors, body, options).await
+        self.verified_since_outage().await?.delete_collection(scope, selectors, body, options).await
     }
 
     async fn batch(
@@ -214,12 +260,13 @@ impl Objects for Guard {
         writes: Vec<Write>,
         options: &WriteOptions,
     ) -> Result<Vec<Result<Bytes, Status>>, Status> {
-        self.verified().await?.batch(writes, options).await
+        self.verified_since_outage().await?.batch(writes, options).await
     }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
+    use futures::FutureExt as _;
     use k8s_openapi::api::core::v1::Pod;
     use serde_json::json;
 
@@ -257,6 +304,34 @@ pub(super) mod tests {
 
         std::fs::remove_file(dir.path().join(FILE)).unwrap();
         running.all::<Pod>().list().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn each_restore_ends_a_guard_before_its_next_write() {
+        let (api, dir) = (cluster().await, tempfile::tempdir().unwrap());
+        let restore = async || {
+            let namespaces = api.all::<Namespace>();
+            let revision = namespaces.get("kube-system").await.unwrap().metadata.resource_version;
+            let stamp = json!({"metadata": {"annotations": {(lineage::GENERATION): revision}}});
+            namespaces.merge("kube-system", &stamp).await.unwrap();
+        };
+        for case in ["first restore", "second restore", "after a restore while the node was off"] {
+            if case.ends_with("off") {
+                restore().await;
+            }
+            let guard = Arc::new(Guard::new(api.objects().clone(), dir.path(), "n1"));
+            let node = Client::new(guard.clone());
+            node.all::<Pod>().list().await.unwrap();
+            guard.note_failure(&Status::unavailable("an outage without a restore"));
+            node.all::<Node>().merge("n1", &json!({"metadata": {"labels": {"a": "b"}}})).await.unwrap();
+            assert!(guard.restored().now_or_never().is_none(), "{case}");
+
+            guard.note_failure(&Status::unavailable("the servers are lost"));
+            restore().await;
+            node.all::<Node>().delete("n1").await.unwrap_err();
+            assert!(guard.restored().now_or_never().is_some(), "{case}");
+            node.all::<Node>().get("n1").await.unwrap_err();
+        }
     }
 
     #[test]

@@ -18,6 +18,7 @@ mod machine;
 
 use std::{net::IpAddr, path::PathBuf};
 
+pub(super) use guard::restore_generation;
 pub use guard::{Guard, verify};
 pub(crate) use machine::{Ownership, check, take_over};
 pub use machine::{adopt, check_server, diagnose, is_from_another_machine};

@@ -80,7 +80,9 @@ impl Follower {
             return Ok(());
         }
         let [old, new] = [&current, &desired].map(|overlay| values(&overlay.apply(own), role));
-        let roles = Vec::from_iter((old != new).then_some(role));
+        // Without its flag, the agent falls back to the join state, which it may be about to replace.
+        let loses_flag = current.inherited.keys().any(|key| !desired.inherited.contains_key(key));
+        let roles = Vec::from_iter((old != new || loses_flag).then_some(role));
         self.rejected = self.try_overlay(&desired, &roles).await.is_err().then(|| (desired, Instant::now()));
         Ok(())
     }

@@ -1,20 +1,24 @@
 //! Backup and restore. Both block and use real threads, so simulated time stands still while they run.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kontiki::Peer;
 use kontiki::simulation::engine::server::{connect, peer};
 use kontiki::simulation::engine::{Direction, Fault, FaultTarget, Reach, Tree, grpc, system};
+use node_sim::EventKind;
 use operations::backup::probe::Dialer;
 use operations::backup::restore::{Archive, Member};
 use operations::backup::{self, CompletedBackup, Key, Location};
+use parking_lot::Mutex;
 use rand::Rng;
+use serde_json::Value;
 use store::engine::rocks::RocksEngine;
 
 use super::Recovery;
-use super::limits::{LOSS_MS, RECOVERY_MS};
-use super::objects::Contents;
+use super::limits::{LOSS_MS, NOTICE_MS, QUIET_MS, RECOVERY_MS};
+use super::objects::{Contents, PODS, collection};
 use super::servers::{Image, copy};
 use crate::scenarios::expect;
 
@@ -99,6 +103,35 @@ impl Recovery {
         self.start_suspects(&others)?;
         others.iter().for_each(|other| self.stop_server(*other));
         Ok(())
+    }
+
+    /// Checks that the agents forget a deletion that a restore undoes, and adopt all other containers
+    /// (invariant N1).
+    pub(super) fn undo_pod_deletion(&mut self, server: usize) -> Result<()> {
+        self.converge()?;
+        let uid = api::meta::uid(self.objects.find(PODS, "db-0").context("db-0 does not exist")?).to_owned();
+        let started = Arc::<Mutex<Vec<String>>>::default();
+        for node in &self.cluster.nodes {
+            let started = started.clone();
+            node.machine.observe(move |event| {
+                if matches!(event.kind, EventKind::ContainerStarted { .. }) {
+                    started.lock().push(event.pod.uid.clone());
+                }
+            });
+        }
+        self.back_up(server)?;
+        self.require("DELETE", &format!("{}/db-0", collection(PODS)), &Value::Null)?;
+        self.cluster.pass(QUIET_MS)?;
+        self.stop_server(server);
+        // The pod stops meanwhile, and its agent keeps trying to report that.
+        self.cluster.pass(NOTICE_MS)?;
+        self.restore(server, self.backup.clone().context("no backup")?)?;
+        self.cluster.pass(NOTICE_MS)?;
+        self.converge()?;
+        let started = started.lock();
+        Ok(expect(*started == [uid.as_str()], "adoption", || {
+            format!("{started:?} started instead of {uid}")
+        })?)
     }
 
     fn check_old_servers(&mut self, archive: &mut Archive) -> Result<Result<()>> {

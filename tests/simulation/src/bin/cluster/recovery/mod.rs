@@ -280,6 +280,7 @@ impl Recovery {
             }
             Operation::Backup => Some(self.back_up(member)),
             Operation::Restore => self.backup.clone().map(|backup| self.restore(member, backup)),
+            Operation::UndoPodDeletion => (members == 1).then(|| self.undo_pod_deletion(member)),
             Operation::Join => {
                 (0..SERVERS).find(|spare| !self.members.contains(spare)).map(|spare| self.join(spare))
             }

@@ -75,6 +75,8 @@ pub enum Operation {
     AwaitDetection,
     /// Advance all clocks by an hour.
     SkipAhead,
+    /// Back up, delete a pod, and restore while it terminates. Needs a cluster without other faults.
+    UndoPodDeletion,
 }
 
 impl Operation {
@@ -100,6 +102,7 @@ impl Operation {
             | Self::CloneVolume
             | Self::AwaitDetection
             | Self::SkipAhead => (25, 1),
+            Self::UndoPodDeletion => (0, 0),
         }
     }
 }
