@@ -93,10 +93,8 @@ pub const RUNTIME_OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// How long the pod status omits the exit of a container that is being replaced. This mimics the kubelet,
 /// which notices exits only when it relists containers, once per second.
 pub const REPLACEMENT_UNREPORTED: Duration = Duration::from_secs(1);
-/// How long a restored pod waits beyond the grace period of a removed pod, which may be impossible to kill.
-pub const REPLACEMENT_KILL_WAIT: Duration = Duration::from_secs(60);
-/// Poll interval during that wait.
-pub const REPLACEMENT_POLL: Duration = Duration::from_secs(1);
+/// How long pods with claims wait beyond the grace period of an orphaned pod, which may be impossible to kill.
+pub const ORPHAN_KILL_WAIT: Duration = Duration::from_secs(60);
 /// Delay before a pod is observed again: after a failed runtime query or container run, and while its claims
 /// are being unprepared.
 pub const OBSERVE_RETRY: Duration = Duration::from_secs(1);

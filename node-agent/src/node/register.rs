@@ -169,7 +169,7 @@ impl Registrar {
         let name = options.node_name.clone();
         let node = Box::pin(self.fetch(&name)).await?;
         let present = status::stored(&node);
-        // If another writer changed the status, or the cluster was restored, diff against the stored status.
+        // If another writer changed the status, diff against the stored status.
         let before = match last.as_ref() {
             Some(write) if write.stored == present => write.computed.clone(),
             _ => present,

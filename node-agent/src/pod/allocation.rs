@@ -294,15 +294,10 @@ impl Allocations {
         self.allocate(&mut self.pods.lock(), uid, pod, &Victims::default());
     }
 
-    /// Records whether a pod has been removed. Its resources are available to other pods while it terminates.
-    pub fn set_removed(&self, uid: &str, is_removed: bool) {
-        let (from, to) = if is_removed {
-            (Standing::Active, Standing::Removed)
-        } else {
-            (Standing::Removed, Standing::Active)
-        };
-        if let Some(own) = self.pods.lock().get_mut(uid).filter(|own| own.standing == from) {
-            own.standing = to;
+    /// Records that a pod has been removed. Its resources are available to other pods while it terminates.
+    pub fn set_removed(&self, uid: &str) {
+        if let Some(own) = self.pods.lock().get_mut(uid).filter(|own| own.standing == Standing::Active) {
+            own.standing = Standing::Removed;
             self.freed.send_replace(());
         }
     }

@@ -7,12 +7,12 @@ use std::{
     collections::{BTreeMap, HashMap},
     path::PathBuf,
     sync::Arc,
+    time::Duration,
 };
 
-use client::{Informer, error::chain};
+use client::error::chain;
 use futures::future::join_all;
-use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
-use tokio::time::Instant;
+use k8s_openapi::api::core::v1::{Container, LifecycleHandler};
 use tracing::{info, warn};
 
 use super::{effects, hook, kill};
@@ -20,7 +20,6 @@ use crate::{
     cri::{self, Selector, labels, v1},
     limits, log_archive,
     shared::Shared,
-    spec,
 };
 
 /// Removes an orphaned pod. Called again later if it fails.
@@ -101,41 +100,6 @@ pub async fn remove_files(shared: &Arc<Shared>, uid: &str, logs: Vec<PathBuf>) {
     shared.host.remove_dirs(dirs).await;
 }
 
-/// Delays a pod that a cluster restore has brought back, until the removed pods of its namespace have stopped.
-/// One of them may have replaced it after the backup, and may still be writing to its volumes.
-///
-/// Such a pod has started according to the API, but does not run here. Deleting it ends the delay.
-pub async fn await_replacements(shared: &Shared, pods: &Informer<Pod>, pod: &Pod) {
-    let has_claim = spec::of(pod).volumes.iter().flatten().any(|one| one.persistent_volume_claim.is_some());
-    let has_ended = spec::is_terminal(pod) || spec::is_deleting(pod);
-    if !has_claim || has_ended || spec::status(pod).start_time.is_none() {
-        return;
-    }
-    let is_removed = |uid: &str| {
-        !pods.list().iter().any(|known| spec::uid(known) == uid) && !shared.statics.read().contains_key(uid)
-    };
-    let is_wanted =
-        || pods.list().iter().any(|known| spec::uid(known) == spec::uid(pod) && !spec::is_deleting(known));
-    let since = Instant::now();
-    while is_wanted() {
-        let selector = Selector::from([(labels::POD_NAMESPACE.to_owned(), spec::namespace(pod).to_owned())]);
-        let Ok(containers) = shared.runtime.list_containers(selector).await else { return };
-        let running: Vec<(&str, i64)> = containers
-            .iter()
-            .filter(|c| c.state == v1::ContainerState::ContainerRunning as i32)
-            .filter_map(|c| Some((c.labels.get(labels::POD_UID)?.as_str(), grace_s(&c.annotations))))
-            .collect();
-        let waited_s = since.elapsed().saturating_sub(limits::REPLACEMENT_KILL_WAIT).as_secs();
-        let waited_s = i64::try_from(waited_s).unwrap_or(i64::MAX);
-        if running.iter().any(|&(uid, _)| uid == spec::uid(pod))
-            || !running.iter().any(|&(uid, limit_s)| waited_s < limit_s && is_removed(uid))
-        {
-            return;
-        }
-        tokio::time::sleep(limits::REPLACEMENT_POLL).await;
-    }
-}
-
 fn grace_s(annotations: &HashMap<String, String>) -> i64 {
     let noted = annotations.get(labels::GRACE).and_then(|text| text.parse().ok());
     noted.unwrap_or(limits::GRACE_S_DEFAULT).max(limits::GRACE_S_MIN)
@@ -146,6 +110,8 @@ fn grace_s(annotations: &HashMap<String, String>) -> i64 {
 pub struct Inventory {
     /// Sandbox and container states, keyed by pod UID and then by runtime ID.
     pub pods: BTreeMap<String, BTreeMap<String, i32>>,
+    /// The namespaces and grace periods of the pods that have a running container, by UID.
+    pub running: BTreeMap<String, (String, Duration)>,
 }
 
 impl Inventory {
@@ -160,10 +126,18 @@ impl Inventory {
         for sandbox in runtime.list_sandboxes(Selector::new()).await? {
             add(&sandbox.labels, &sandbox.id, sandbox.state);
         }
+        let mut running = BTreeMap::new();
         for container in runtime.list_containers(Selector::new()).await? {
             add(&container.labels, &container.id, container.state);
+            if container.state == v1::ContainerState::ContainerRunning as i32
+                && let [Some(uid), Some(namespace)] =
+                    [labels::POD_UID, labels::POD_NAMESPACE].map(|key| container.labels.get(key).cloned())
+            {
+                let grace = Duration::from_secs(grace_s(&container.annotations).unsigned_abs());
+                running.insert(uid, (namespace, grace));
+            }
         }
-        Ok(Self { pods })
+        Ok(Self { pods, running })
     }
 
     /// The pods that differ from an earlier inventory.

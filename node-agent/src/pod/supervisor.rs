@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
+    time::Duration,
 };
 
 use client::{Informer, ObjectKey};
@@ -78,6 +79,10 @@ pub struct Supervisor {
     /// Namespaces and names of static pods, by their UIDs.
     names: HashMap<String, (String, String)>,
     orphans: HashSet<String>,
+    /// The namespaces in which orphans still ran at the last relist.
+    orphan_namespaces: HashSet<String>,
+    /// The pods that get no worker until those orphans have stopped.
+    delayed: BTreeSet<ObjectKey>,
     inventory: Inventory,
     /// When the last runtime relist started.
     relisted_at: Option<Instant>,
@@ -89,8 +94,8 @@ pub struct Supervisor {
     mirroring: Option<AbortHandle>,
     /// Whether mirror pods must be reconciled again once `mirroring` has finished.
     is_mirror_due: bool,
-    /// Whether the pod informer has completed its initial sync.
-    synced: bool,
+    /// When the pod informer completed its initial sync.
+    synced_at: Option<Instant>,
     /// Canceled once the current batch of pod changes has been applied. New workers wait for it, so that they
     /// do not give a resize the resources of a pod that has not been counted yet.
     batch: CancellationToken,
@@ -108,7 +113,7 @@ impl Supervisor {
             manifests,
             mirroring: None,
             is_mirror_due: false,
-            synced: false,
+            synced_at: None,
             orders,
             shared,
             pods,
@@ -120,6 +125,8 @@ impl Supervisor {
             uids: HashMap::new(),
             names: HashMap::new(),
             orphans: HashSet::new(),
+            orphan_namespaces: HashSet::new(),
+            delayed: BTreeSet::new(),
             inventory: Inventory::default(),
             relisted_at: None,
             events: None,
@@ -147,16 +154,16 @@ impl Supervisor {
             let mut reopen = interval_at(Instant::now() + limits::EVENTS_RETRY, limits::EVENTS_RETRY);
             loop {
                 tokio::select! {
-                    () = &mut synced, if !self.synced => {
-                        self.synced = true;
+                    () = &mut synced, if self.synced_at.is_none() => {
+                        self.synced_at = Some(Instant::now());
                         info!(pods = self.pods.len(), "the pod list is synced");
                         self.read_manifests(&shutdown);
                         self.relist(&shutdown).await;
                         self.mirror();
-                        relist.reset();
+                        relist = self.relist_timer();
                         strays.reset_immediately();
                     }
-                    keys = changes.next_batch(), if self.synced => {
+                    keys = changes.next_batch(), if self.synced_at.is_some() => {
                         let uids = std::mem::take(&mut *force_deleted.lock());
                         for worker in uids.iter().filter_map(|uid| self.workers.get(uid)) {
                             worker.send_input(Input::ForceDeleted);
@@ -182,8 +189,11 @@ impl Supervisor {
                         }
                         self.relist(&shutdown).await;
                         self.mirror();
+                        if relist.period() != self.relist_period() {
+                            relist = self.relist_timer();
+                        }
                     }
-                    _ = strays.tick(), if self.synced => self.remove_stray_dirs(&shutdown).await,
+                    _ = strays.tick(), if self.synced_at.is_some() => self.remove_stray_dirs(&shutdown).await,
                     _ = files.tick(), if self.manifests.is_some() => self.read_manifests(&shutdown),
                     Some(order) = self.orders.recv() => self.on_stop_request(&order.uid, order.stop, &shutdown),
                     Some(done) = self.tasks.join_next_with_id() => {
@@ -234,21 +244,29 @@ impl Supervisor {
             if let Some(worker) = self.workers.get(old) {
                 worker.send_input(Input::Removed);
             }
-            self.shared.allocations.set_removed(old, true);
+            self.shared.allocations.set_removed(old);
             self.retired.remove(old);
             self.by_key.remove(key);
         }
         let (Some(pod), Some(uid)) = (pod, uid) else { return };
         self.by_key.insert(key.clone(), uid.clone());
-        // A cluster restore can bring back a removed pod.
-        self.shared.allocations.set_removed(&uid, false);
         match self.workers.get(&uid) {
             Some(worker) => worker.send_input(Input::Desired(pod)),
             None if self.retired.contains(&uid) && worker::is_dispensable(&pod) => {}
             // The cleanup would remove the worker's containers and files. The pod is revisited afterward.
             None if self.orphans.contains(&uid) => {}
+            None if self.may_share_volume_with_orphan(&pod) => _ = self.delayed.insert(key.clone()),
             None => self.spawn_worker(uid, pod, shutdown),
         }
+    }
+
+    /// Whether starting the pod could give a volume a second writer. The claims of an orphan are unknown, and
+    /// the cluster does not know that it runs.
+    fn may_share_volume_with_orphan(&self, pod: &Pod) -> bool {
+        self.orphan_namespaces.contains(spec::namespace(pod))
+            && spec::of(pod).volumes.iter().flatten().any(|one| one.persistent_volume_claim.is_some())
+            && !(spec::is_terminal(pod) || spec::is_deleting(pod))
+            && !self.inventory.running.contains_key(spec::uid(pod))
     }
 
     fn on_stop_request(&mut self, uid: &str, stop: Stop, shutdown: &CancellationToken) {
@@ -273,7 +291,7 @@ impl Supervisor {
             if let Some(worker) = self.workers.get(uid) {
                 worker.send_input(Input::Removed);
             }
-            self.shared.allocations.set_removed(uid, true);
+            self.shared.allocations.set_removed(uid);
         }
         self.spawn_static_workers(shutdown);
         self.mirror();
@@ -307,7 +325,7 @@ impl Supervisor {
         });
         self.shared.reporter.set_mirrors(uids.collect());
         self.is_mirror_due = self.mirroring.as_ref().is_some_and(|task| !task.is_finished());
-        if !self.synced || !self.manifests_known || self.is_mirror_due {
+        if self.synced_at.is_none() || !self.manifests_known || self.is_mirror_due {
             return;
         }
         let mut plan = mirror::plan(&statics, &pods);
@@ -329,15 +347,11 @@ impl Supervisor {
         assert!(!self.workers.contains_key(&uid), "N2: a pod has one worker at most");
         assert!(!self.orphans.contains(&uid), "N1: an orphan has no worker");
         debug!(pod = spec::full_name(&pod), "starting a pod worker");
-        let (handle, worker) = Handle::new(Arc::clone(&self.shared), Arc::clone(&pod));
+        let (handle, worker) = Handle::new(Arc::clone(&self.shared), pod);
         let work = std::panic::AssertUnwindSafe(worker.run(Arc::clone(&self.finished), shutdown.clone()));
-        let (shared, pods, batch) = (Arc::clone(&self.shared), self.pods.clone(), self.batch.clone());
-        let delay = Box::pin(async move {
-            batch.cancelled().await;
-            orphan::await_replacements(&shared, &pods, &pod).await;
-        });
+        let batch = self.batch.clone();
         let task = self.tasks.spawn(async move {
-            delay.await;
+            batch.cancelled().await;
             if let Ok(exit) = work.catch_unwind().await {
                 return exit;
             }
@@ -380,9 +394,13 @@ impl Supervisor {
         }
     }
 
+    fn relist_period(&self) -> Duration {
+        let is_calm = self.events.is_some() && self.orphan_namespaces.is_empty();
+        if is_calm { self.shared.options.relist_interval } else { limits::RELIST_FAST }
+    }
+
     fn relist_timer(&self) -> Interval {
-        let period =
-            if self.events.is_some() { self.shared.options.relist_interval } else { limits::RELIST_FAST };
+        let period = self.relist_period();
         let mut timer = interval_at(Instant::now() + period, period);
         // After a process stall, one relist covers all missed ticks.
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -433,7 +451,7 @@ impl Supervisor {
         }
         let known: HashSet<String> = self.pods.list().iter().map(|p| spec::uid(p).to_owned()).collect();
         let unknown = inventory.pods.keys().filter(|uid| {
-            self.synced
+            self.synced_at.is_some()
                 && self.manifests_known
                 && !known.contains(*uid)
                 && !self.workers.contains_key(*uid)
@@ -446,7 +464,15 @@ impl Supervisor {
             };
             self.spawn_cleanup(uid, removal);
         }
+        let waited = self.synced_at.map_or(Duration::ZERO, |at| at.elapsed());
+        let stopping = inventory.running.iter().filter(|(uid, (_, grace))| {
+            self.orphans.contains(*uid) && waited.saturating_sub(limits::ORPHAN_KILL_WAIT) < *grace
+        });
+        self.orphan_namespaces = stopping.map(|(_, (namespace, _))| namespace.clone()).collect();
         self.inventory = inventory;
+        for key in std::mem::take(&mut self.delayed) {
+            self.on_pod_change(&key, shutdown);
+        }
     }
 
     /// Removes the directories of pods that are in neither the API nor the runtime. Cleanup blocked by a
@@ -476,7 +502,10 @@ impl Supervisor {
 
     /// Spawns a cleanup task for a pod that has no worker.
     fn spawn_cleanup(&mut self, uid: String, removal: impl Future<Output = ()> + Send + 'static) {
-        assert!(self.synced && self.manifests_known, "N1: no pod is an orphan before all pods are known");
+        assert!(
+            self.synced_at.is_some() && self.manifests_known,
+            "N1: no pod is an orphan before all pods are known"
+        );
         assert!(!self.workers.contains_key(&uid), "N1: a pod with a worker is not an orphan");
         self.orphans.insert(uid.clone());
         let task = self.tasks.spawn(removal.map(|()| Exit::Ended));
@@ -485,7 +514,7 @@ impl Supervisor {
 }
 
 /// Collects the UIDs of pods that are removed without a grace period. A batch of changes hides the update that
-/// precedes such a removal. Without that update, as after a cluster restore, a pod keeps its grace period.
+/// precedes such a removal. Without that update, as after a relist, a pod keeps its grace period.
 fn collect_force_deletions(pods: &Informer<Pod>) -> Arc<parking_lot::Mutex<Vec<String>>> {
     let uids = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let collected = Arc::downgrade(&uids);

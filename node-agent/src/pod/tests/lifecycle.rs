@@ -230,28 +230,29 @@ async fn a_restarted_agent_adopts_running_pods() {
 
 #[tokio::test(start_paused = true)]
 async fn a_restored_pod_with_a_claim_waits_for_its_replacement_to_stop() {
-    let mut node = Node::start().await;
-    let spec = |name: &str| {
-        json!({"nodeName": "n1", "terminationGracePeriodSeconds": 600,
+    for status in [json!({"startTime": "2020-01-01T00:00:00Z"}), json!({"phase": "Pending"})] {
+        let mut node = Node::start().await;
+        let spec = |name: &str| {
+            json!({"nodeName": "n1", "terminationGracePeriodSeconds": 600,
             "containers": [{"name": name, "image": "web:1"}],
             "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]})
-    };
-    node.create(spec("replacement")).await;
-    node.wait_for_pod("ready", is_ready).await;
-    node.stop_agent().await;
-    let deletion = client::DeleteParams::default().grace_period(0);
-    node.client.namespaced::<Pod>("default").delete_with("p", &deletion).await.unwrap();
-    let metadata = json!({"name": "q", "namespace": "default", "uid": "uid-0"});
-    let restored = json!({"metadata": metadata, "spec": spec("restored")});
-    node.client.create::<Pod>(&serde_json::from_value(restored).unwrap()).await.unwrap();
-    let started = json!({"status": {"startTime": "2020-01-01T00:00:00Z"}});
-    node.client.namespaced::<Pod>("default").merge_status("q", &started).await.unwrap();
-    for call in ["stop_container", "stop_sandbox"] {
-        node.runtime.refuse(call, 1, Error::new(Kind::Timeout, "still stopping"));
+        };
+        node.create(spec("replacement")).await;
+        node.wait_for_pod("ready", is_ready).await;
+        node.stop_agent().await;
+        let deletion = client::DeleteParams::default().grace_period(0);
+        node.client.namespaced::<Pod>("default").delete_with("p", &deletion).await.unwrap();
+        let metadata = json!({"name": "q", "namespace": "default", "uid": "uid-0"});
+        let restored = json!({"metadata": metadata, "spec": spec("restored")});
+        node.client.create::<Pod>(&serde_json::from_value(restored).unwrap()).await.unwrap();
+        node.client.namespaced::<Pod>("default").merge_status("q", &json!({"status": status})).await.unwrap();
+        for call in ["stop_container", "stop_sandbox"] {
+            node.runtime.refuse(call, 1, Error::new(Kind::Timeout, "still stopping"));
+        }
+        node.start_agent();
+        node.wait_until("it starts", || node.count("start_container restored") == 1).await;
+        assert_eq!(node.runtime.running(), ["restored"], "{status}");
     }
-    node.start_agent();
-    node.wait_until("it starts", || node.count("start_container restored") == 1).await;
-    assert_eq!(node.runtime.running(), ["restored"]);
 }
 
 #[tokio::test(start_paused = true)]

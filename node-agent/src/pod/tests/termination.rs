@@ -11,11 +11,7 @@ use super::{Node, is_ready, phase};
 use crate::{
     cri::{Error, Kind},
     limits,
-    pod::{
-        plan::Stop,
-        supervisor::StopRequest,
-        worker::{Handle, Input},
-    },
+    pod::{plan::Stop, supervisor::StopRequest, worker::Handle},
 };
 
 #[tokio::test(start_paused = true)]
@@ -97,26 +93,22 @@ async fn an_http_hook_can_use_the_whole_grace_period() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_worker_makes_way_for_another_when_the_deletion_of_its_pod_is_undone() {
+async fn a_pod_runs_again_when_a_restore_undoes_its_deletion() {
     let mut node = Node::start().await;
     node.stop_agent().await;
     let shared = node.start_agent();
     node.create(json!({"containers": [{"name": "web", "image": "web:1"}]})).await;
-    let pod = node.wait_for_pod("ready", is_ready).await;
-    // No API request can undo a deletion, so the test takes the supervisor's place.
+    let mut deleted = node.wait_for_pod("ready", is_ready).await;
+    // No API request can undo a deletion, so only a worker of the earlier agent sees it.
     node.stop_agent().await;
     node.objects.fail_writes(u32::MAX, api::Status::bad_request("the cluster is down"));
-    let mut deleted = pod.clone();
     deleted.metadata.deletion_timestamp = Some(client::clock::time());
-    let (handle, worker) = Handle::new(shared, deleted.into());
-    let restore = async {
-        node.wait_until("the pod has stopped", || node.runtime.running().is_empty()).await;
-        handle.send_input(Input::Desired(pod.into()));
-    };
-    let work = worker.run(Arc::new(Semaphore::new(1)), CancellationToken::new());
-    let work = tokio::time::timeout(Duration::from_secs(600), work);
-    tokio::join!(work, restore).0.expect("the worker exits");
-    assert_eq!(node.runtime.counts(), (0, 0));
+    let (_handle, worker) = Handle::new(shared, deleted.into());
+    tokio::select! {
+        _ = worker.run(Arc::new(Semaphore::new(1)), CancellationToken::new()) => panic!("the worker exits"),
+        () = node.wait_until("the pod has stopped", || node.count("stop_sandbox") > 0) => {}
+    }
+    assert!(node.runtime.running().is_empty());
 
     node.objects.fail_writes(0, api::Status::bad_request(""));
     node.start_agent();

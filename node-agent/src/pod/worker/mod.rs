@@ -261,11 +261,6 @@ impl Worker {
             Input::Removed => self.memory.removed = true,
             Input::ForceDeleted => (self.memory.removed, self.memory.is_force_deleted) = (true, true),
             Input::Desired(pod) if Arc::ptr_eq(&pod, &self.wanted) => {}
-            // A cluster restore has undone the deletion. Termination cannot be reversed, so this worker cleans
-            // up, and the supervisor then starts a new one.
-            Input::Desired(pod) if spec::is_deleting(&self.wanted) && !spec::is_deleting(&pod) => {
-                self.memory.removed = true;
-            }
             Input::Desired(pod) => {
                 for name in self.memory.update(&self.wanted, &pod, self.shared.clock.now()) {
                     if let Some(pull) = self.tasks.pulls.get(&name) {
