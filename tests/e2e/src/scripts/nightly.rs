@@ -84,6 +84,12 @@ mod lifecycle {
         require!(Root, Kubectl, Program("mmdebstrap"));
         run(&mut Command::new(source("machines/settings.sh")))
     }
+
+    #[test]
+    fn nodes_follow_a_restored_cluster() -> anyhow::Result<()> {
+        require!(Root, Kubectl, WireGuard, Program("mmdebstrap"));
+        run(&mut Command::new(source("machines/restore.sh")))
+    }
 }
 
 mod disaster_recovery {
