@@ -161,7 +161,7 @@ impl HandlerChain {
 
     /// Handles one request. Errors and panics are converted to responses.
     pub(super) async fn handle(&self, from: &Connection, mut request: Request<RequestBody>) -> Response {
-        let is_head = request.method() == Method::HEAD;
+        let (is_head, version) = (request.method() == Method::HEAD, request.version());
         if !is_grpc(&request) {
             request::fill_host(&mut request);
         }
@@ -177,6 +177,13 @@ impl HandlerChain {
             self.discovery.metrics.panics.inc();
             reply::status(&Status::internal("the server failed unexpectedly"))
         });
+        // A full server still serves reads and pings, so a client would otherwise never leave it.
+        if response.status().is_server_error()
+            && from.remote.is_some()
+            && self.readiness.registry.is_store_full()
+        {
+            close_after(&mut response, from, version);
+        }
         response.headers_mut().insert(audit::AUDIT_ID, id);
         if is_head { reply::only_head(response) } else { response }
     }
@@ -384,14 +391,18 @@ fn not_ready<B>(
     // Reject a watch with 429, after which client-go resumes it. After a 503, all clients would relist at
     // once.
     let mut response = reply::status(if what.verb == "watch" { &retry } else { &unavailable });
-    // Close the connection: behind a Service, load balancer or shared port, a client must reconnect to reach
-    // another server.
-    if request.version() == Version::HTTP_2 {
+    close_after(&mut response, from, request.version());
+    response
+}
+
+/// Closes the connection after this response. Behind a Service, load balancer or shared port, a client must
+/// reconnect to reach another server.
+fn close_after(response: &mut Response, from: &Connection, version: Version) {
+    if version == Version::HTTP_2 {
         from.close_gracefully();
     } else {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
-    response
 }
 
 fn authenticator(

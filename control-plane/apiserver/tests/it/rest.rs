@@ -140,7 +140,9 @@ async fn a_full_store_fails_readiness_while_requests_are_still_served() {
     let mut admin = cluster.admin().await;
     cluster.kv.report_full(true);
     for failing in ["/readyz", "/readyz/store-space"] {
-        assert_eq!(admin.get(failing).await.code, 500, "{failing}");
+        let response = cluster.admin().await.open(Method::GET, failing, "", "").await;
+        assert_eq!(response.status(), 500, "{failing}");
+        assert_eq!(response.headers()["connection"], "close", "the client must try another server");
     }
     for passing in ["/healthz", "/livez", "/readyz?exclude=store-space", CONFIG_MAPS] {
         assert_eq!(admin.get(passing).await.code, 200, "{passing}");
