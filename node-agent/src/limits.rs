@@ -387,9 +387,7 @@ pub const STREAM_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 pub const STREAM_BUFFER_BYTES: usize = 64 << 10;
 
 /// Interval between checks of the eviction signals.
-pub const EVICTION_CHECK: Duration = Duration::from_secs(10);
-/// How long a pressure condition persists after it was last observed, to prevent flapping. Matches upstream.
-pub const PRESSURE_TRANSITION: Duration = Duration::from_secs(5 * 60);
+pub const EVICTION_CHECK: Duration = client::timers::PRESSURE_CHECK;
 /// How long to wait for an evicted pod to release its resources, as upstream.
 pub const EVICTION_WAIT: Duration = Duration::from_secs(30);
 /// If the API server has never been reached, disk pressure removes a pod only if the pod uses more than this
@@ -441,18 +439,6 @@ pub const DIRECTORY_BYTES: usize = 1_024;
 pub const POD_FILES_BYTES_MAX: usize = 64 << 20;
 /// Overhead charged per projected file or directory: one tmpfs page.
 pub const FILE_BYTES: usize = 4_096;
-/// Interval between probes of a neighbor, which is another node that the control plane assigns to this node
-/// for reachability checks.
-pub const NEIGHBOR_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout for one attempt to probe another node's reachability. Longer than the network round-trip time
-/// between any two places on Earth.
-pub const NEIGHBOR_PROBE_TIMEOUT: Duration = Duration::from_millis(700);
-/// Retries after a failed neighbor probe. At 20% packet loss, only one probe in two million fails all nine
-/// attempts.
-pub const NEIGHBOR_RETRIES: u32 = 8;
-/// Interval between the starts of retries when probing another node. Together with the other `NEIGHBOR_*`
-/// limits, it ensures that a dead node is reported within four seconds.
-pub const NEIGHBOR_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum `podCertificate` sources per pod. Each needs a key, and RSA key generation takes seconds.
 pub const POD_CERTIFICATES_MAX: usize = 16;
 /// Delays before the first few polls of a new PodCertificateRequest. A healthy signer responds before the

@@ -232,7 +232,7 @@ impl Default for Options {
             eviction_soft_grace_period: BTreeMap::new(),
             eviction_max_pod_grace_period: 0,
             eviction_minimum_reclaim: BTreeMap::new(),
-            eviction_pressure_transition_period: limits::PRESSURE_TRANSITION,
+            eviction_pressure_transition_period: client::timers::PRESSURE_TRANSITION,
             cpu_manager_policy: cpu::Policy::None,
             reserved_system_cpus: String::new(),
             system_reserved: BTreeMap::new(),
@@ -257,8 +257,8 @@ impl Default for Options {
             status_interval: Duration::from_secs(10),
             status_report_interval: Duration::from_secs(5 * 60),
             relist_interval: limits::RELIST_SLOW,
-            lease_interval: Duration::from_secs(10),
-            lease_duration: Duration::from_secs(40),
+            lease_interval: client::timers::NODE_LEASE_INTERVAL,
+            lease_duration: client::timers::NODE_GRACE,
         }
     }
 }

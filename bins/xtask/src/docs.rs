@@ -17,15 +17,20 @@ const SETTINGS: &[(&str, &str, &str)] = &[
     ("### `cluster`", "control-plane/src/roles.rs", "Shared"),
 ];
 
+/// The source file of the timers that some defaults refer to.
+const TIMERS: &str = "control-plane/client/src/timers/mod.rs";
+
 /// Builds the book into the target directory. Requires a built `kontiki` binary, or its path in `KONTIKI`.
 pub fn run() -> anyhow::Result<()> {
     let root = crate::cargo::root()?;
     let target = crate::cargo::target_directory()?;
 
+    let timers = fs::read_to_string(root.join(TIMERS)).with_context(|| format!("reading {TIMERS}"))?;
     let mut settings = String::new();
     for (heading, file, name) in SETTINGS {
         let source = fs::read_to_string(root.join(file)).with_context(|| format!("reading {file}"))?;
-        let table = settings_table(&source, name).with_context(|| format!("{name} in {file}"))?;
+        let table = settings_table(&inline_timers(source, &timers), name)
+            .with_context(|| format!("{name} in {file}"))?;
         settings += &format!("{heading}\n\n{table}\n");
     }
     let generated = root.join("docs/generated");
@@ -68,6 +73,16 @@ fn subcommands(help: &str) -> Vec<&str> {
     words
         .filter(|word| word.starts_with(char::is_lowercase) && !matches!(*word, "help" | "kontiki"))
         .collect()
+}
+
+/// Replaces each `client::timers::NAME.as_secs()` in `source` with its value, which the file `timers` defines.
+fn inline_timers(source: String, timers: &str) -> String {
+    let definitions = timers.lines().filter_map(|line| {
+        line.strip_prefix("pub const ")?.strip_suffix(");")?.split_once(": Duration = Duration::from_secs(")
+    });
+    definitions.fold(source, |source, (name, seconds)| {
+        source.replace(&format!("client::timers::{name}.as_secs()"), seconds)
+    })
 }
 
 /// Renders a table for a struct with camelCase keys. Each row shows a field's key, its default (if a literal)

@@ -108,6 +108,8 @@ pub mod remote_nodes;
 #[doc(hidden)]
 pub mod taints;
 #[doc(hidden)]
+pub mod timers;
+#[doc(hidden)]
 pub mod volume_backups;
 #[doc(hidden)]
 pub mod volume_tasks;

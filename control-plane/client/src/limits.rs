@@ -1,43 +1,14 @@
-//! This crate's limits and timeouts, with their rationale.
+//! This crate's limits and timeouts, with their rationale. Those of failover are in [`crate::timers`].
 
 use std::time::Duration;
 
 use retry::Policy;
 
-/// Connection timeout. Short, so that a dead server does not delay failover.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a token is cached before its file is reread.
 pub const TOKEN_FILE_AGE_MAX: Duration = Duration::from_secs(1);
 /// Timeout of a unary call: the time that kube-apiserver allows a write. It outlasts a webhook that hangs for
 /// 30 s and whose failure is ignored.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(34);
-/// Timeout for renewing a node's Lease, as in the kubelet. It leaves time to try other servers within the
-/// node's grace period.
-pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Idle time before an active connection is pinged. The client fails over from a frozen server within this
-/// interval plus [`KEEP_ALIVE_TIMEOUT`].
-pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Timeout for a ping response or a TLS handshake. See [`KEEP_ALIVE_INTERVAL`].
-pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Keepalive interval for a client with a single server address. The interval is long because such a client
-/// cannot fail over, and a 20 s server stall must not make all nodes reconnect. It also exceeds the node
-/// Lease renewal period, so that renewal traffic makes pings unnecessary.
-pub const LONE_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(12);
-/// Keepalive timeout for a client with a single server address. See [`LONE_KEEP_ALIVE_INTERVAL`].
-pub const LONE_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(28);
-/// Minimum interval between reconnects when the client's only server is stale. Each reconnect costs the
-/// server a TLS handshake.
-pub const REDIAL_PAUSE: Duration = Duration::from_secs(10);
-/// How long a client does not try other servers after a timeout or a 503 made it fail over, if its calls keep
-/// failing. The pause, a node's Lease interval and its retry backoff must together stay well below the node
-/// grace period of 40 s.
-pub const TRIAL_PAUSE: Duration = Duration::from_secs(5);
-/// Replaces [`TRIAL_PAUSE`] while only some calls fail, as with an overloaded store or a slow aggregated API
-/// server. Any server then passes a trial, so failing over only restarts watches.
-pub const SPORADIC_TRIAL_PAUSE: Duration = Duration::from_secs(60);
-/// Consecutive failed reads or writes after which [`TRIAL_PAUSE`] applies. A node's Lease retries reach this
-/// number within a few seconds.
-pub const PERSISTENT_FAILURES_MIN: usize = 3;
 /// Idle timeout of a watch that requested bookmarks. Servers send one every minute.
 pub const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(150);
 /// Maximum watches per shared stream; further watches open another stream. Servers allow 512.
@@ -109,21 +80,10 @@ pub const GRANT_WAIT_MAX: Duration = Duration::from_secs(5);
 pub const GRANT_CHECK_PERIOD: Duration = Duration::from_secs(60);
 /// Maximum roles and bindings per batch call. Servers allow 1,024.
 pub const GRANT_BATCH_MAX: usize = 512;
-/// Default leader election Lease duration.
-pub const LEASE_DURATION: Duration = Duration::from_secs(10);
 /// Minimum Lease duration. It covers two renewals, which are at least a second apart.
 pub const LEASE_DURATION_MIN: Duration = Duration::from_secs(2);
-/// Minimum timeout for acquiring or renewing a Lease. Longer than a store leader election.
-pub const CAMPAIGN_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(3);
 /// Timeout for releasing the Lease when a leader shuts down.
 pub const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval between a standby's TCP probes of the leader's process.
-pub const LIVENESS_INTERVAL: Duration = Duration::from_millis(250);
-/// Timeout of one TCP probe of the leader.
-pub const LIVENESS_TIMEOUT: Duration = Duration::from_secs(1);
-/// Consecutive failed probes after which the leader's machine counts as unreachable. A single failure may be
-/// packet loss.
-pub const LIVENESS_FAILURE_THRESHOLD: u32 = 2;
 /// Delay of the renewal timer after which a leader probes for CPU starvation. Well below the period of a
 /// CPU quota.
 pub const RENEWAL_TIMER_LATE: Duration = Duration::from_millis(20);

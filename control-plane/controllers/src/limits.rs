@@ -74,18 +74,9 @@ pub const NAMESPACE_RECHECK_MAX: Duration = Duration::from_secs(20);
 /// Maximum number of nodes reconciled concurrently. This is enough to update 500 failed nodes in 16 rounds of
 /// writes, and leaves most seats of the controllers' priority level free.
 pub const NODE_WORKERS: usize = 32;
-/// Minimum interval between node health checks. Checks run at this interval while any node is suspected to
-/// have failed.
-pub const NODE_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// If a health check runs late, at most this much of the delay counts toward each node's time without a
 /// heartbeat. Any further delay is attributed to a stall in the controller, not in the nodes.
 pub const NODE_CHECK_DELAY_MAX: Duration = Duration::from_secs(1);
-/// A gap this long between health checks restarts every node's grace period, because nodes may have to
-/// reconnect.
-pub const NODE_CHECK_OUTAGE: Duration = Duration::from_secs(10);
-/// Time without a heartbeat after which a node is suspect, with the default grace period: 1.5 Lease renewal
-/// intervals.
-pub const NODE_OVERDUE: Duration = Duration::from_secs(15);
 /// Minimum number of nodes with late renewals before the grace period is extended for all nodes. One or two
 /// do not indicate a general problem.
 pub const NODES_LATE_MIN: usize = 3;
@@ -94,15 +85,6 @@ pub const NODES_LATE_PERCENT: usize = 1;
 /// Grace period multiplier while many nodes renew late. The result is two minutes by default, so failed nodes
 /// are still detected.
 pub const NODE_GRACE_FACTOR_WHEN_LATE: u32 = 3;
-/// How long a node has to renew its Lease after the controller requests a renewal. This is long enough for
-/// TCP to retransmit a lost segment three times.
-pub const NODE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(2500);
-/// Timeout for the controller's direct node probe. Long enough for TCP to retransmit a lost SYN once.
-pub const NODE_PROBE_TIMEOUT: Duration = Duration::from_millis(1200);
-/// Percentage of the grace period that must elapse before a node confirmed as down may be tainted (28 s by
-/// default). The delay prevents evictions during a short network outage, and leaves time to notice the
-/// missing heartbeats of other nodes that failed at the same time.
-pub const NODE_DOWN_GRACE_PERCENT: u32 = 70;
 /// Interval for polling the Lease cache for the controller's own write.
 pub const NODE_CACHE_POLL: Duration = Duration::from_millis(20);
 /// Maximum number of node Leases per health check in which the list of neighbors to probe is updated. This

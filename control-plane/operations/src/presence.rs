@@ -15,6 +15,7 @@ use api::{
     objects::{Scope, Target},
     protected::{Protected, SERVERS},
 };
+use client::timers;
 use futures::future::{BoxFuture, join_all};
 use jiff::Timestamp;
 use registry::{Caller, ListOptions, PatchBody, Registry, WriteOptions};
@@ -27,13 +28,10 @@ use crate::{ServerOptions, certificates, identity_lease, join::cluster_info::Set
 
 /// Namespace of the server Leases.
 const NAMESPACE: &str = "kube-system";
-/// Lease duration in seconds, after which a server is no longer published. The Lease is renewed five times
-/// per duration.
-const LIFETIME_S: u64 = 10;
+/// Lease duration in seconds, after which a server is no longer published.
+const LIFETIME_S: u64 = timers::SERVER_LEASE.as_secs();
 /// Lease duration in seconds while there is no other server to observe the Lease.
 const LONE_LIFETIME_S: u64 = 50;
-/// Interval and connect timeout for probing the other servers.
-const PROBE: Duration = Duration::from_secs(1);
 /// Interval for restoring deleted system objects and renewing the identity Lease, as upstream.
 const UPKEEP: Duration = Duration::from_secs(10);
 
@@ -113,7 +111,7 @@ impl Presence {
                 }
                 self.maintained = Some(Instant::now());
             }
-            shutdown.run_until_cancelled(tokio::time::sleep(PROBE)).await;
+            shutdown.run_until_cancelled(tokio::time::sleep(timers::SERVER_PROBE)).await;
         }
     }
 
@@ -132,7 +130,10 @@ impl Presence {
 
     async fn round(&mut self) -> Result<(), Status> {
         let lifetime_s = if self.renewals.0.len() > 1 { LIFETIME_S } else { LONE_LIFETIME_S };
-        if self.renewed.is_none_or(|at| at.elapsed() >= Duration::from_secs(lifetime_s / 5)) {
+        if self
+            .renewed
+            .is_none_or(|at| at.elapsed() >= Duration::from_secs(lifetime_s) / timers::RENEWALS_PER_LEASE)
+        {
             let name = lease_name(&self.name);
             if !may_skip_renewal(&self.registry, self.member.as_ref(), &name, self.revision) {
                 self.revision = self.renew(lifetime_s).await?;
@@ -256,7 +257,7 @@ pub(crate) async fn forget_all(registry: &Registry) -> Result<(), Status> {
 }
 
 async fn if_listening(connect: Connect, address: SocketAddr) -> Option<SocketAddr> {
-    tokio::time::timeout(PROBE, connect(address)).await.ok()?.ok().map(|_| address)
+    tokio::time::timeout(timers::SERVER_PROBE, connect(address)).await.ok()?.ok().map(|_| address)
 }
 
 pub(crate) fn leases() -> GroupVersionResource {
@@ -301,6 +302,8 @@ pub(crate) async fn upsert(
         patched => patched.map(revision),
     }
 }
+
+const _: () = assert!(timers::SERVER_PROBE.as_millis() == 1000, "`Renewals` counts rounds as seconds");
 
 /// Each server's last Lease renewal time, and the number of polling rounds since it changed. A round takes at
 /// least a second.

@@ -275,6 +275,7 @@ fn registry_options(plan: &Plan) -> Result<registry::Options, Error> {
     let options = &plan.options;
     Ok(registry::Options {
         history: options.history()?,
+        default_toleration_s: client::timers::DEFAULT_TOLERATION.as_secs() as i64,
         compile_inline: plan.mode.is_hosted(),
         apis: options.apis,
         admission: plan.admission.clone(),

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use apiserver::pki::Issued;
+use client::timers;
 use futures::TryFutureExt as _;
 use operations::{
     certificates::{CertificateRole, Files, client_tls},
@@ -19,6 +20,17 @@ use tonic::service::Routes;
 
 use super::{Mode, Plan};
 use crate::Error;
+
+// The store and the registry have no options for these timers.
+const _: () = {
+    use registry::limits::{FRESHNESS_TICK, STALE_TICKS};
+    use store::limits::{REQUEST_WORK_MS, SPACE_CHECK_INTERVAL};
+    let request_ms = REQUEST_WORK_MS as u128 + 2 * timers::STORE_ELECTION_TIMEOUT.as_millis();
+    assert!(timers::STORE_REQUEST_TIMEOUT.as_millis() == request_ms);
+    assert!(timers::STORE_SPACE_CHECK.as_millis() == SPACE_CHECK_INTERVAL.as_millis());
+    assert!(timers::STALE_CHECK.as_millis() == FRESHNESS_TICK.as_millis());
+    assert!(timers::STALE_AFTER.as_millis() == FRESHNESS_TICK.as_millis() * STALE_TICKS as u128);
+};
 
 /// The store that backs the API.
 pub(super) enum Backend {
@@ -138,6 +150,8 @@ fn member_options(plan: &Plan) -> Result<store::Options, Error> {
         let ca = Some(Pki::store_ca_path(&options.authorities()));
         store::Tls::from_files(store::TlsFiles::new(cert, key, ca))?
     };
+    store.heartbeat_interval_ms = timers::STORE_HEARTBEAT.as_millis() as u64;
+    store.election_timeout_ms = timers::STORE_ELECTION_TIMEOUT.as_millis() as u64;
     store.in_memory = mode.is_in_memory();
     // The servers of an in-memory cluster start together, so they need not ask for their predecessors.
     store.replace_damaged = !store.in_memory;

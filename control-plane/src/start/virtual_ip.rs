@@ -6,12 +6,9 @@
 //! Failover is as fast as a leader election. The other servers probe the address, and elect another leader
 //! if a quorum of them cannot connect to it.
 
-use std::{
-    net::{IpAddr, SocketAddr},
-    time::Duration,
-};
+use std::net::{IpAddr, SocketAddr};
 
-use client::error::chain;
+use client::{error::chain, timers};
 use futures::future::join_all;
 use network::announce;
 use tokio::net::TcpStream;
@@ -19,17 +16,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
 use crate::{Error, Options};
-
-/// How often the virtual IP holder checks its own readiness, then renews and announces the address.
-const RENEW: Duration = Duration::from_millis(500);
-/// A server that cannot serve a read within this time releases the address.
-const READY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The kernel removes the address this long after its last renewal, in case the holder was killed or hangs.
-/// Until then, both the old and the new holder respond on the address, and the new holder's announcements
-/// correct the neighbor caches.
-const LIFETIME: Duration = Duration::from_secs(4);
-/// How often the other servers connect to the virtual IP, and the timeout. They share a link with its holder.
-const PROBE: Duration = Duration::from_millis(250);
 
 /// Checks that a server with these options can serve on its virtual IP.
 pub(crate) fn check(options: &Options) -> Result<(), Error> {
@@ -63,10 +49,14 @@ pub(crate) async fn run(
     let (mut held, mut has_failed) = (None, false);
     while !stop.is_cancelled() {
         let leads = leadership.borrow_and_update().is_self;
-        let is_ours =
-            leads && tokio::time::timeout(READY_TIMEOUT, api.ready()).await.is_ok_and(|ready| ready.is_ok());
+        let is_ours = leads
+            && tokio::time::timeout(timers::VIRTUAL_IP_READY_TIMEOUT, api.ready())
+                .await
+                .is_ok_and(|ready| ready.is_ok());
         let done = match (is_ours, held) {
-            (true, _) => announce::add(address, LIFETIME).await.and_then(|()| announce::announce(address)),
+            (true, _) => announce::add(address, timers::VIRTUAL_IP_LIFETIME)
+                .await
+                .and_then(|()| announce::announce(address)),
             (false, Some(false)) => Ok(()),
             (false, Some(true) | None) => announce::remove(address).await,
         };
@@ -86,7 +76,7 @@ pub(crate) async fn run(
         held = (!has_failed).then_some(is_ours);
         tokio::select! {
             () = stop.cancelled() => {}
-            () = tokio::time::sleep(RENEW) => {}
+            () = tokio::time::sleep(timers::VIRTUAL_IP_RENEWAL) => {}
             Ok(()) = leadership.changed() => {}
         }
     }
@@ -100,7 +90,7 @@ pub(crate) async fn run(
 pub(crate) async fn probe(address: SocketAddr, store: store::Handle) {
     let (mut leadership, mut reachability) = (store.leadership(), Reachability::Unknown);
     loop {
-        let until = tokio::time::Instant::now() + PROBE;
+        let until = tokio::time::Instant::now() + timers::VIRTUAL_IP_PROBE;
         let now = *leadership.borrow_and_update();
         let connect = tokio::time::timeout_at(until, TcpStream::connect(address));
         let is_reachable = now.is_self || matches!(connect.await, Ok(Ok(_)));
@@ -144,7 +134,7 @@ async fn is_open(peer_url: String, port: u16) -> bool {
     let url: http::Uri = peer_url.parse().unwrap_or_default();
     let Some(host) = url.host() else { return false };
     let connect = TcpStream::connect(format!("{host}:{port}"));
-    matches!(tokio::time::timeout(PROBE, connect).await, Ok(Ok(_)))
+    matches!(tokio::time::timeout(timers::VIRTUAL_IP_PROBE, connect).await, Ok(Ok(_)))
 }
 
 /// Whether this server can connect to the virtual IP.

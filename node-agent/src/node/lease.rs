@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use client::{
     error::chain,
     neighbors::{HEARTBEAT_REQUESTED, UNREACHABLE},
+    timers,
     volumes::annotation,
 };
 use k8s_openapi::{
@@ -45,7 +46,8 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
     let renewing = async {
         let (mut is_owned, mut reports) = (false, report.subscribe());
         let interval = shared.options.lease_interval;
-        let mut backoff = retry::REQUEST.up_to(interval).backoff();
+        let mut backoff =
+            timers::NODE_LEASE_RETRY.up_to(interval.min(timers::NODE_LEASE_RETRY.max())).backoff();
         loop {
             let started = tokio::time::Instant::now();
             let unreachable = prober.is_some().then(|| reports.borrow_and_update().clone());
@@ -63,10 +65,10 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
                     backoff.reset();
                     align_to_slot(until_next_beat(interval, started.elapsed()), shared.clock.now())
                 }
-                // Retry well before the Lease expires.
+                // After a timeout, try the next server at once.
                 Err(error) => {
                     warn!(error = chain(&error), "the node's lease could not be renewed");
-                    backoff.next_delay()
+                    backoff.next_delay().saturating_sub(started.elapsed())
                 }
             };
             tokio::select! {

@@ -6,8 +6,8 @@
 use std::{collections::BTreeMap, io::ErrorKind, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use client::grpc::Remote;
 pub use client::neighbors::Neighbor;
+use client::{grpc::Remote, timers};
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use tokio::{
     net::TcpStream,
@@ -15,8 +15,6 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tracing::info;
-
-use crate::limits;
 
 /// Checks whether another node's machine is reachable.
 #[async_trait]
@@ -84,7 +82,7 @@ pub(super) async fn run(
             info!(unreachable = lost, "the set of unreachable neighbors has changed");
             report.send_replace(lost);
         }
-        sleep(limits::NEIGHBOR_PROBE_INTERVAL).await;
+        sleep(timers::NEIGHBOR_PROBE_INTERVAL).await;
     }
 }
 
@@ -106,8 +104,8 @@ async fn check(prober: &dyn Prober, neighbor: Neighbor, before: Reachability) ->
 /// Retries in quick succession, so that packet loss is not mistaken for a dead machine.
 async fn retry(prober: &dyn Prober, neighbor: &Neighbor) -> bool {
     let mut attempts = FuturesUnordered::new();
-    for number in 0..limits::NEIGHBOR_RETRIES {
-        attempts.push(attempt(prober, neighbor, limits::NEIGHBOR_RETRY_INTERVAL * number));
+    for number in 0..timers::NEIGHBOR_RETRIES {
+        attempts.push(attempt(prober, neighbor, timers::NEIGHBOR_RETRY_INTERVAL * number));
     }
     while let Some(is_reached) = attempts.next().await {
         if is_reached {
@@ -121,7 +119,7 @@ async fn attempt(prober: &dyn Prober, neighbor: &Neighbor, delay: Duration) -> b
     if !delay.is_zero() {
         sleep(delay).await;
     }
-    timeout(limits::NEIGHBOR_PROBE_TIMEOUT, prober.reaches(neighbor)).await.unwrap_or(false)
+    timeout(timers::NEIGHBOR_PROBE_TIMEOUT, prober.reaches(neighbor)).await.unwrap_or(false)
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use std::{
 use futures::future::BoxFuture;
 use k8s_openapi::api::coordination::v1::Lease;
 
-use crate::limits;
+use crate::timers;
 
 /// Lease annotation with the value `IDENTITY@ADDRESS`. The identity is included to detect a stale annotation:
 /// other candidates, such as kube-scheduler, do not remove the annotation when they acquire the Lease.
@@ -33,7 +33,7 @@ impl FailedProbes {
     /// Whether the Lease holder's machine is down or partitioned. A paused or slow process does not count,
     /// because its kernel still accepts connections.
     pub(super) fn is_unreachable(&self) -> bool {
-        self.0.load(Ordering::Relaxed) >= limits::LIVENESS_FAILURE_THRESHOLD
+        self.0.load(Ordering::Relaxed) >= timers::LEADER_PROBE_FAILURES
     }
 }
 
@@ -78,7 +78,7 @@ impl Liveness {
             }
             let mut was_reachable = false;
             loop {
-                match tokio::time::timeout(limits::LIVENESS_TIMEOUT, connect(address)).await {
+                match tokio::time::timeout(timers::LEADER_PROBE_TIMEOUT, connect(address)).await {
                     Ok(Ok(())) => {
                         (was_alive, was_reachable) = (true, true);
                         failed_probes.0.store(0, Ordering::Relaxed);
@@ -88,7 +88,7 @@ impl Liveness {
                         failed_probes.0.fetch_add(u32::from(was_reachable), Ordering::Relaxed);
                     }
                 }
-                tokio::time::sleep(limits::LIVENESS_INTERVAL).await;
+                tokio::time::sleep(timers::LEADER_PROBE_INTERVAL).await;
             }
         }))
     }

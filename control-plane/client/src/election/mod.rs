@@ -48,7 +48,7 @@ use self::{
     liveness::FailedProbes,
     starvation::{Detector, RunProbe},
 };
-use crate::{Client, Context, Error, clock, error::chain, limits, refs};
+use crate::{Client, Context, Error, clock, error::chain, limits, refs, timers};
 
 /// The Lease, candidate identity and timing of an election.
 #[derive(Clone, Debug)]
@@ -404,7 +404,7 @@ impl Lock {
 
     /// The request timeout, short enough to allow a retry before the Lease expires.
     fn call_timeout(&self) -> Duration {
-        (self.options.lease / 2).max(limits::CAMPAIGN_CALL_TIMEOUT_MIN)
+        (self.options.lease / 2).max(timers::LEADER_CALL_TIMEOUT_MIN)
     }
 
     async fn read(&self) -> Result<Option<Lease>, Error> {

@@ -8,8 +8,13 @@
 //! therefore sends its next call to another server as a *trial*, and fails over only if that server handles
 //! it. Failed trials continue through the list, because two addresses can lead to the same server, as the
 //! virtual IP does.
+//!
+//! A node's heartbeat takes precedence, because the node's pods depend on it. After a failed renewal, the next
+//! one is always a trial, whatever other calls do. It goes to the server whose last failure is the oldest, so
+//! no address is tried twice before all have been tried. Other trials cannot lead back to a server that has
+//! recently failed a renewal. [`timers::bounds::NODE_LEASE_GAP`] relies on these rules.
 
-use std::{net::IpAddr, path::PathBuf, time::Duration};
+use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::RwLock;
 use tls_verifier::{Roots, Trust};
@@ -20,7 +25,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
 
-use crate::limits;
+use crate::timers;
 
 /// The client's TLS identity and trusted CA, in PEM format.
 #[derive(Clone, PartialEq, Eq)]
@@ -109,6 +114,8 @@ pub(super) enum Fault {
 pub(super) enum Access {
     Read,
     Write,
+    /// A renewal of a node's Lease.
+    Heartbeat,
 }
 
 /// The server selected for one call or watch.
@@ -117,9 +124,10 @@ pub(super) struct Route {
     pub(super) channel: Channel,
     /// Canceled when the client fails over from this server.
     pub(super) left: CancellationToken,
+    history: Arc<RwLock<History>>,
     attempt: u64,
     access: Access,
-    /// Set if the server is not the current one.
+    /// Set if the channel is not the current one.
     trial: Option<Trial>,
 }
 
@@ -148,11 +156,14 @@ struct State {
     /// Incremented whenever a server failure is recorded, so that concurrent calls that fail together are
     /// counted only once.
     attempt: u64,
+    /// The highest [`History::rank`].
+    last_rank: u64,
+    /// When the client last failed over or reconnected.
     moved_at: Option<Instant>,
     /// Whether the next call is a trial, indexed by [`Access`].
-    is_trial_due: [bool; 2],
+    is_trial_due: [bool; 3],
     /// Consecutive calls that got a 503, timed out or failed a trial, indexed by [`Access`].
-    degraded_calls: [usize; 2],
+    degraded_calls: [u32; 3],
     /// The server of the latest trial, or the current one.
     tried: usize,
     /// When a trial last caused a failover.
@@ -169,6 +180,15 @@ struct Server {
     /// `None` for a channel supplied by the caller.
     endpoint: Option<Endpoint>,
     channel: Channel,
+    history: Arc<RwLock<History>>,
+}
+
+/// The failures at one address since it last accepted a heartbeat. Outlives changes to the server list.
+#[derive(Default)]
+struct History {
+    /// Orders the servers by their last failure, which is later for a higher rank. Zero if there was none.
+    rank: u64,
+    heartbeat_failed_at: Option<Instant>,
 }
 
 impl Endpoints {
@@ -185,7 +205,8 @@ impl Endpoints {
 
     /// Uses the given channels, starting with the first. There must be at least one.
     pub(super) fn of_channels(channels: Vec<Channel>) -> Self {
-        let server = |channel| Server { address: String::new(), endpoint: None, channel };
+        let server =
+            |channel| Server { address: String::new(), endpoint: None, channel, history: Arc::default() };
         Self::new(channels.into_iter().map(server).collect(), 0, None, |endpoint| endpoint.connect_lazy())
     }
 
@@ -197,9 +218,10 @@ impl Endpoints {
             current,
             left: CancellationToken::new(),
             attempt: 0,
+            last_rank: 0,
             moved_at: None,
-            is_trial_due: [false; 2],
-            degraded_calls: [0; 2],
+            is_trial_due: [false; 3],
+            degraded_calls: [0; 3],
             tried: current,
             trial_passed_at: None,
             failures: 0,
@@ -208,13 +230,18 @@ impl Endpoints {
         Self { state: RwLock::new(state), dial, watch_tried: Mutex::new(Instant::now()) }
     }
 
-    /// Replaces the server list. A server that is no longer listed is kept until it fails a call, because all
-    /// nodes receive a new list at the same time and would otherwise reconnect at once. The client reconnects
-    /// only if its certificate has changed, or if its server was the only one and no longer is, because a
-    /// connection to a sole server uses longer timeouts.
+    /// Replaces the server list. If the current server is no longer listed, the next heartbeat is a trial. All
+    /// nodes receive a new list at the same time, but their heartbeats are spread out. The client reconnects
+    /// at once only if its certificate has changed, or if its server was the only one and no longer is,
+    /// because a connection to a sole server uses longer timeouts.
     pub(super) fn replace(&self, addresses: &[String], tls: &ClientTls) -> Result<(), ConnectError> {
         let mut servers = open(addresses, Some(tls), self.dial)?;
         let mut state = self.state.write();
+        for server in &mut servers {
+            if let Some(known) = state.servers.iter().find(|known| known.address == server.address) {
+                server.history = Arc::clone(&known.history);
+            }
+        }
         let used = state.servers[state.current].clone();
         let listed = servers.iter().position(|server| server.address == used.address);
         let is_still_alone = servers.len() == 1 && listed.is_some();
@@ -225,6 +252,8 @@ impl Endpoints {
             servers[index] = used;
             state.current = index;
         } else {
+            state.demote(&used.history);
+            state.is_trial_due[Access::Heartbeat as usize] = true;
             state.current = servers.len();
             servers.push(used);
         }
@@ -252,6 +281,10 @@ impl Endpoints {
     /// Selects the server for one call: the current one, unless a trial is due.
     pub(super) fn route(&self, access: Access) -> Route {
         let mut state = self.state.write();
+        // The trial stays due until a heartbeat succeeds, because the caller may cancel this one.
+        if access == Access::Heartbeat && state.is_trial_due[access as usize] {
+            return state.heartbeat_trial(self.dial);
+        }
         let mut index = state.current;
         if std::mem::take(&mut state.is_trial_due[access as usize]) {
             // Advance now instead of on failure, because the caller may give up on a server that hangs. The
@@ -268,31 +301,55 @@ impl Endpoints {
         let mut state = self.state.write();
         (state.failures, state.outage) = (0, None);
         state.degraded_calls[route.access as usize] = 0;
+        if route.access == Access::Heartbeat {
+            *route.history.write() = History::default();
+            state.is_trial_due[route.access as usize] = false;
+        }
         let Some(trial) = route.trial else { return route };
-        if state.attempt != route.attempt || state.list_version != trial.list_version {
-            // The result is outdated, and a watch must not stay on a server that the client does not use.
+        let is_outdated = state.attempt != route.attempt || state.list_version != trial.list_version;
+        // A server that cannot write still handles reads, and writes that change nothing.
+        if is_outdated || !is_past(route.history.read().heartbeat_failed_at, timers::SPORADIC_TRIAL_PAUSE) {
+            // A watch must not stay on a server that the client does not use.
             let left = CancellationToken::new();
             left.cancel();
             return Route { left, ..route };
         }
+        state.servers[trial.index].channel = route.channel;
         state.leave(trial.index);
         state.trial_passed_at = Some(Instant::now());
         state.route(trial.index, route.access)
     }
 
+    /// Records that a server rejected a call, for example with a conflict. For a write, that does not show
+    /// whether the server can write, so it does not complete a trial.
+    pub(super) fn record_rejection(&self, route: Route) {
+        if route.access == Access::Read {
+            self.record_response(route);
+        } else {
+            let mut state = self.state.write();
+            (state.failures, state.outage) = (0, None);
+        }
+    }
+
     /// Records a failure and fails over if needed, unless another call already has.
     pub(super) fn failed(&self, route: &Route, fault: Fault) {
         let mut state = self.state.write();
+        let is_heartbeat = route.access == Access::Heartbeat;
+        if is_heartbeat {
+            route.history.write().heartbeat_failed_at = Some(Instant::now());
+        }
+        if is_heartbeat || fault != Fault::Degraded {
+            state.demote(&route.history);
+        }
         if state.attempt != route.attempt {
             return;
         }
-        let is_past = |since: Option<Instant>, pause| since.is_none_or(|since| since.elapsed() >= pause);
         if fault == Fault::Degraded || route.trial.is_some() {
             let kind = route.access as usize;
             state.degraded_calls[kind] = state.degraded_calls[kind].saturating_add(1);
-            let is_persistent = state.degraded_calls[kind] >= limits::PERSISTENT_FAILURES_MIN;
-            let pause = if is_persistent { limits::TRIAL_PAUSE } else { limits::SPORADIC_TRIAL_PAUSE };
-            state.is_trial_due[kind] = is_past(state.trial_passed_at, pause);
+            let is_persistent = state.degraded_calls[kind] >= timers::PERSISTENT_FAILURES_MIN;
+            let pause = if is_persistent { timers::TRIAL_PAUSE } else { timers::SPORADIC_TRIAL_PAUSE };
+            state.is_trial_due[kind] = is_heartbeat || is_past(state.trial_passed_at, pause);
             return;
         }
         let count = state.servers.len();
@@ -301,24 +358,33 @@ impl Endpoints {
         if state.failures >= count {
             state.outage.get_or_insert_with(Instant::now);
         }
-        if count == 1 && !(fault == Fault::NotCurrent && is_past(state.moved_at, limits::REDIAL_PAUSE)) {
+        if count == 1 && !(fault == Fault::NotCurrent && is_past(state.moved_at, timers::REDIAL_PAUSE)) {
             return;
         }
         if let [Server { endpoint: Some(endpoint), channel, .. }] = state.servers.as_mut_slice() {
             // A single address may be a load balancer, so reconnecting can reach another server.
             *channel = (self.dial)(endpoint.clone());
         }
-        let next = (state.current + 1) % count;
+        let next = state.successor();
         state.leave(next);
     }
 
-    /// Fails over to the next server if the current server has this IP address.
+    /// Makes the server at this IP address the last choice, and fails over if it is the current one.
     pub(super) fn avoid(&self, ip: IpAddr) {
         let mut state = self.state.write();
-        let host = state.servers[state.current].endpoint.as_ref().and_then(|endpoint| endpoint.uri().host());
-        let is_current = host.is_some_and(|host| host.trim_matches(['[', ']']).parse::<IpAddr>() == Ok(ip));
-        if is_current && state.servers.len() > 1 {
-            let next = (state.current + 1) % state.servers.len();
+        let has_ip = |server: &Server| {
+            let host = server.endpoint.as_ref().and_then(|endpoint| endpoint.uri().host());
+            host.is_some_and(|host| host.trim_matches(['[', ']']).parse::<IpAddr>() == Ok(ip))
+        };
+        let histories: Vec<_> = state
+            .servers
+            .iter()
+            .filter(|server| has_ip(server))
+            .map(|server| Arc::clone(&server.history))
+            .collect();
+        histories.iter().for_each(|history| state.demote(history));
+        if has_ip(&state.servers[state.current]) && state.servers.len() > 1 {
+            let next = state.successor();
             state.leave(next);
         }
     }
@@ -343,25 +409,59 @@ impl Endpoints {
 impl State {
     fn route(&self, index: usize, access: Access) -> Route {
         let trial = (index != self.current).then_some(Trial { index, list_version: self.list_version });
-        let channel = self.servers[index].channel.clone();
-        Route { channel, left: self.left.clone(), attempt: self.attempt, access, trial }
+        let (channel, history) =
+            (self.servers[index].channel.clone(), Arc::clone(&self.servers[index].history));
+        Route { channel, history, left: self.left.clone(), attempt: self.attempt, access, trial }
+    }
+
+    /// Selects the server for a heartbeat after a failed one.
+    fn heartbeat_trial(&mut self, dial: Dial) -> Route {
+        let route = self.route(self.successor(), Access::Heartbeat);
+        let may_redial = self.degraded_calls[Access::Heartbeat as usize] >= timers::NODE_LEASE_FAILURES
+            && is_past(self.moved_at, timers::REDIAL_PAUSE);
+        match self.servers.as_slice() {
+            // A single address may be a load balancer, so a new connection can reach another server.
+            [Server { endpoint: Some(endpoint), .. }] if may_redial => {
+                self.moved_at = Some(Instant::now());
+                let trial = Some(Trial { index: 0, list_version: self.list_version });
+                Route { channel: dial(endpoint.clone()), trial, ..route }
+            }
+            _ => route,
+        }
+    }
+
+    /// The server whose last failure is the oldest. Among equals, the next one in the list.
+    fn successor(&self) -> usize {
+        let count = self.servers.len();
+        let in_turn = (1..=count).map(|offset| (self.current + offset) % count);
+        in_turn.min_by_key(|index| self.servers[*index].history.read().rank).unwrap_or(self.current)
+    }
+
+    /// Makes a server the last choice of [`Self::successor`].
+    fn demote(&mut self, history: &RwLock<History>) {
+        self.last_rank += 1;
+        history.write().rank = self.last_rank;
     }
 
     /// Cancels watches and reads on the current server, so that they restart on `next`.
     fn leave(&mut self, next: usize) {
         std::mem::take(&mut self.left).cancel();
-        (self.current, self.tried, self.is_trial_due) = (next, next, [false; 2]);
-        self.degraded_calls = [0; 2];
+        (self.current, self.tried, self.is_trial_due) = (next, next, [false; 3]);
+        self.degraded_calls = [0; 3];
         self.attempt += 1;
         self.moved_at = Some(Instant::now());
     }
 }
 
+fn is_past(since: Option<Instant>, pause: Duration) -> bool {
+    since.is_none_or(|since| since.elapsed() >= pause)
+}
+
 fn open(addresses: &[String], tls: Option<&ClientTls>, dial: Dial) -> Result<Vec<Server>, ConnectError> {
     let (interval, timeout) = match addresses.len() {
         0 => return Err(ConnectError::NoEndpoint),
-        1 => (limits::LONE_KEEP_ALIVE_INTERVAL, limits::LONE_KEEP_ALIVE_TIMEOUT),
-        _ => (limits::KEEP_ALIVE_INTERVAL, limits::KEEP_ALIVE_TIMEOUT),
+        1 => (timers::LONE_KEEP_ALIVE_INTERVAL, timers::LONE_KEEP_ALIVE_TIMEOUT),
+        _ => (timers::KEEP_ALIVE_INTERVAL, timers::KEEP_ALIVE_TIMEOUT),
     };
     let config = tls.map(|tls| {
         // Set a TLS handshake timeout. If a server is frozen, its kernel still accepts TCP connections, but
@@ -378,14 +478,19 @@ fn open(addresses: &[String], tls: Option<&ClientTls>, dial: Dial) -> Result<Vec
         let failed = |source| ConnectError::Endpoint { endpoint: address.clone(), source };
         let mut endpoint = Endpoint::from_shared(address.clone())
             .map_err(failed)?
-            .connect_timeout(limits::CONNECT_TIMEOUT)
+            .connect_timeout(timers::CONNECT_TIMEOUT)
             .tcp_nodelay(true)
             .http2_keep_alive_interval(interval)
             .keep_alive_timeout(timeout);
         if let Some((config, verifier)) = config.clone() {
             endpoint = endpoint.tls_config_with_verifier(config, verifier).map_err(failed)?;
         }
-        Ok(Server { address: address.clone(), channel: dial(endpoint.clone()), endpoint: Some(endpoint) })
+        Ok(Server {
+            address: address.clone(),
+            channel: dial(endpoint.clone()),
+            endpoint: Some(endpoint),
+            history: Arc::default(),
+        })
     };
     addresses.iter().map(open_one).collect()
 }
@@ -421,7 +526,7 @@ mod tests {
         let lone = endpoints(1);
         assert!(!leaves(&lone, Fault::Degraded) && !leaves(&lone, Fault::Unreachable));
         assert!(leaves(&lone, Fault::NotCurrent) && !leaves(&lone, Fault::NotCurrent));
-        tokio::time::advance(limits::REDIAL_PAUSE).await;
+        tokio::time::advance(timers::REDIAL_PAUSE).await;
         assert!(leaves(&lone, Fault::NotCurrent));
     }
 
@@ -440,7 +545,11 @@ mod tests {
     /// full, `d` if it is dead, and `.` if it is healthy. Returns whether the write succeeded.
     fn write(endpoints: &Endpoints, servers: &str) -> bool {
         endpoints.record_response(endpoints.route(Access::Read));
-        let route = endpoints.route(Access::Write);
+        call(endpoints, Access::Write, servers)
+    }
+
+    fn call(endpoints: &Endpoints, access: Access, servers: &str) -> bool {
+        let route = endpoints.route(access);
         let index = route.trial.map_or(endpoints.state.read().current, |trial| trial.index);
         match servers.as_bytes()[index] {
             b'f' => endpoints.failed(&route, Fault::Degraded),
@@ -475,7 +584,7 @@ mod tests {
             let watch = three.route(Access::Read);
             for _ in 0..10 {
                 assert!(!write(&three, "fdf"));
-                tokio::time::advance(limits::TRIAL_PAUSE).await;
+                tokio::time::advance(timers::TRIAL_PAUSE).await;
             }
             assert!(!watch.left.is_cancelled());
             assert!((0..3).any(|_| write(&three, servers)), "{servers}");
@@ -488,7 +597,7 @@ mod tests {
         let two = on_first_of(2);
         assert!((0..2).any(|_| write(&two, "f.")));
         assert!(!(0..10).any(|_| write(&two, ".f")));
-        tokio::time::advance(limits::TRIAL_PAUSE).await;
+        tokio::time::advance(timers::TRIAL_PAUSE).await;
         assert!((0..2).any(|_| write(&two, ".f")));
     }
 
@@ -503,6 +612,79 @@ mod tests {
             tokio::time::advance(Duration::from_secs(1)).await;
         }
         assert_eq!(restarts, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_heartbeat_tries_each_failing_address_once_whatever_other_calls_do() {
+        for servers in ["ff..", "f.f.", "f..f", "df..", "fd..", "fff.", "fdf."] {
+            for (start, other) in (0..4).flat_map(|start| [(start, Access::Read), (start, Access::Write)]) {
+                let four = endpoints(4);
+                four.state.write().leave(start);
+                let failing = servers.matches(['f', 'd']).count();
+                let is_renewed = (0..=failing).any(|_| {
+                    // Sporadic failures start trials, which even a full server passes.
+                    call(&four, other, "ffff");
+                    call(&four, other, &servers.replace('f', "."));
+                    call(&four, Access::Heartbeat, servers)
+                });
+                assert!(is_renewed, "{servers} {start} {other:?}");
+                assert_eq!(servers.as_bytes()[four.state.read().current], b'.');
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn other_calls_do_not_lead_back_to_a_server_that_failed_a_heartbeat() {
+        let two = on_first_of(2);
+        assert!((0..2).any(|_| call(&two, Access::Heartbeat, "f.")));
+        tokio::time::advance(timers::TRIAL_PAUSE).await;
+        assert!(!(0..10).any(|_| call(&two, Access::Read, ".f")));
+        tokio::time::advance(timers::SPORADIC_TRIAL_PAUSE).await;
+        assert!((0..10).any(|_| call(&two, Access::Read, ".f")));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rejected_write_does_not_pass_a_trial() {
+        let two = on_first_of(2);
+        assert!(!write(&two, "ff"));
+        two.record_rejection(two.route(Access::Write));
+        assert_eq!(two.state.read().current, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failover_passes_over_a_machine_that_is_known_to_be_down() {
+        let addresses = [1, 2, 3].map(|host| format!("http://127.0.0.{host}:1"));
+        let three = Endpoints::connect(&addresses, None, |endpoint| endpoint.connect_lazy()).unwrap();
+        three.state.write().leave(0);
+        three.avoid("127.0.0.2".parse().unwrap());
+        assert!(leaves(&three, Fault::Unreachable));
+        assert_eq!(three.state.read().current, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failing_heartbeats_try_a_new_connection_to_a_sole_address() {
+        let lone = endpoints(1);
+        let watch = lone.route(Access::Read);
+        let fail = || {
+            let route = lone.route(Access::Heartbeat);
+            lone.failed(&route, Fault::Degraded);
+            route.trial.is_some()
+        };
+        assert_eq!([(); 5].map(|()| fail()), [false, false, false, true, false]);
+        tokio::time::advance(timers::REDIAL_PAUSE).await;
+        assert!(!watch.left.is_cancelled());
+        assert!(call(&lone, Access::Heartbeat, ".") && watch.left.is_cancelled());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_next_heartbeat_leaves_an_unlisted_server_if_a_listed_one_works() {
+        for (servers, expected) in [("..", 0), ("d.", 1)] {
+            let (three, tls) = (on_first_of(3), ClientTls::new(Vec::new(), Vec::new(), Vec::new()));
+            three.state.write().tls = Some(tls.clone());
+            three.replace(&["https://127.0.0.1:2".to_owned()], &tls).unwrap();
+            assert!((0..2).any(|_| call(&three, Access::Heartbeat, servers)));
+            assert_eq!(three.state.read().current, expected);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -50,11 +50,11 @@ use self::{
     endpoints::{Access, Endpoints, Fault, Route},
     multiplex::SharedStream,
 };
-use crate::{limits, metrics::Requests};
+use crate::{limits, metrics::Requests, timers};
 
 /// A gRPC client for remote API servers. Cheap to clone.
 ///
-/// A request fails if no server is reachable, or if a server does not respond within 34 seconds (10
+/// A request fails if no server is reachable, or if a server does not respond within 34 seconds (8
 /// seconds for a patch of a node's Lease).
 ///
 /// ```no_run
@@ -233,7 +233,7 @@ impl Remote {
         let (access, timeout) = match repeatable {
             Repeatable::Always | Repeatable::Proxied => (Access::Read, limits::CALL_TIMEOUT),
             Repeatable::IfNeverSent => (Access::Write, limits::CALL_TIMEOUT),
-            Repeatable::Heartbeat => (Access::Write, limits::HEARTBEAT_TIMEOUT),
+            Repeatable::Heartbeat => (Access::Heartbeat, timers::NODE_LEASE_TIMEOUT),
         };
         let mut last = status::failover_error();
         for _ in 0..self.endpoints.len().max(2) {
@@ -255,16 +255,22 @@ impl Remote {
                 }
             };
             verdict.fault.take_if(|fault| *fault == Fault::Degraded && repeatable == Repeatable::Proxied);
-            // A read also gets a 504 for a resource version that no server has.
-            if access == Access::Write && verdict.status.is(Reason::Timeout) {
+            let is_degraded = match access {
+                // A read also gets a 504 for a resource version that no server has.
+                Access::Read => false,
+                Access::Write => verdict.status.is(Reason::Timeout),
+                // A server may also refuse because of its own clock, audit log or load.
+                Access::Heartbeat => !verdict.status.is(Reason::NotFound),
+            };
+            if is_degraded {
                 verdict.fault.get_or_insert(Fault::Degraded);
             }
             let Some(fault) = verdict.fault else {
-                self.endpoints.record_response(route);
+                self.endpoints.record_rejection(route);
                 return Err(verdict.status);
             };
             self.endpoints.failed(&route, fault);
-            if access == Access::Write && !verdict.never_sent {
+            if access != Access::Read && !verdict.never_sent {
                 return Err(verdict.status);
             }
             last = verdict.status;
@@ -284,7 +290,7 @@ enum Repeatable {
     /// failover, because it comes from the aggregated API server.
     Proxied,
     IfNeverSent,
-    /// Like `IfNeverSent`, with the shorter timeout of a node's Lease renewal.
+    /// Like `IfNeverSent`, with the timeout and the failover rules of a node's Lease renewal.
     Heartbeat,
 }
 
@@ -360,7 +366,12 @@ impl Objects for Remote {
     async fn create(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {
         let request = convert::create(target, body, options);
         let send = |mut client: Stub, request| async move { client.create(request).await };
-        Ok(self.call("POST", Repeatable::IfNeverSent, request, send).await?.body)
+        // Reviews and token requests store nothing, so their success must not hide a server that cannot write.
+        let group = target.scope.resource.group.as_str();
+        let is_read = matches!(group, "authentication.k8s.io" | "authorization.k8s.io")
+            || group.is_empty() && target.subresource == "token";
+        let repeatable = if is_read { Repeatable::Always } else { Repeatable::IfNeverSent };
+        Ok(self.call("POST", repeatable, request, send).await?.body)
     }
 
     async fn update(&self, target: &Target, body: Bytes, options: &WriteOptions) -> Result<Bytes, Status> {

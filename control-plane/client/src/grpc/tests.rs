@@ -284,7 +284,7 @@ async fn a_write_outlasts_a_hung_webhook_but_a_heartbeat_times_out_early() {
     let endpoint = Endpoint::from_shared(format!("http://{}", silent.local_addr().unwrap())).unwrap();
     let remote = Remote::of(Endpoints::of_channels(vec![endpoint.connect_lazy()]));
     let leases = api::GroupVersionResource::new("coordination.k8s.io", "v1", "leases");
-    for (namespace, seconds) in [("kube-node-lease", 10), ("ns", 34)] {
+    for (namespace, seconds) in [("kube-node-lease", 8), ("ns", 34)] {
         let (lease, begun) = (Target::new(leases.clone(), namespace, "a"), tokio::time::Instant::now());
         let result = remote.patch(&lease, PatchType::Merge, Bytes::new(), &WriteOptions::default()).await;
         assert!(result.unwrap_err().is(Reason::Timeout));
@@ -312,6 +312,36 @@ async fn writes_and_watches_move_past_servers_that_cannot_write() {
         client.create(&config("a")).await.unwrap();
         assert_eq!(watch.next().await.unwrap().unwrap_err(), status::failover_error());
         assert_eq!(client.all::<ConfigMap>().list().await.unwrap().len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn a_heartbeat_leaves_a_server_that_refuses_it_for_any_reason() {
+    let lease = Target::new(
+        api::GroupVersionResource::new("coordination.k8s.io", "v1", "leases"),
+        "kube-node-lease",
+        "a",
+    );
+    let (body, options) = (
+        Bytes::from(r#"{"metadata": {"name": "a", "namespace": "kube-node-lease"}}"#),
+        WriteOptions::default(),
+    );
+    for refusal in
+        [Status::internal("the audit log is full"), Status::failure(Reason::Unauthorized, "expired")]
+    {
+        let (failing, healthy) = (fake::Objects::new(), fake::Objects::new());
+        for objects in [&failing, &healthy] {
+            objects.create(&lease, body.clone(), &options).await.unwrap();
+        }
+        failing.fail_writes(u32::MAX, refusal);
+        let channels = vec![serve(&failing, Arc::default()).await, serve(&healthy, Arc::default()).await];
+        let remote = Remote::of(Endpoints::of_channels(channels));
+        for is_renewed in [false, true, true] {
+            assert_eq!(
+                remote.patch(&lease, PatchType::Merge, body.clone(), &options).await.is_ok(),
+                is_renewed
+            );
+        }
     }
 }
 

@@ -25,7 +25,7 @@ use crate::{
     election::{self, Elector, Liveness, MaySkipRenewal},
     grpc::Remote,
     isolation::isolated,
-    limits,
+    limits, timers,
 };
 
 /// Namespace of the election Leases.
@@ -114,7 +114,7 @@ impl Supervisor {
             connect: None,
             election_objects: None,
             informers: None,
-            lease: limits::LEASE_DURATION,
+            lease: timers::LEADER_LEASE,
             liveness: None,
             may_skip_renewal: None,
             detects_starvation: false,
@@ -316,7 +316,7 @@ impl Supervisor {
             };
             let options = election::Options {
                 lease: self.lease,
-                retry: Duration::from_secs((self.lease.as_secs() / 5).max(1)),
+                retry: Duration::from_secs((self.lease / timers::RENEWALS_PER_LEASE).as_secs().max(1)),
                 ..election::Options::new(NAMESPACE, &name, &self.instance)
             };
             election = Some((options, objects));

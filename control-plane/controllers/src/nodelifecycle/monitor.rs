@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use client::{neighbors::Neighbor, refs};
+use client::{neighbors::Neighbor, refs, timers};
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 
 use super::{
@@ -97,7 +97,7 @@ impl Monitor {
         Self {
             grace,
             startup_grace: grace.max(Duration::from_secs(options.node_startup_grace_seconds)),
-            overdue: (grace / 3).max(limits::NODE_OVERDUE).min(grace),
+            overdue: (grace / 3).max(timers::NODE_OVERDUE).min(grace),
             options: options.node_eviction,
             clock: Duration::ZERO,
             refilled: Duration::ZERO,
@@ -111,7 +111,7 @@ impl Monitor {
     /// Advances the clock by the time since the last check. `planned` is the intended interval.
     pub(super) fn advance(&mut self, planned: Duration, elapsed: Duration) {
         self.clock += elapsed.min(planned + limits::NODE_CHECK_DELAY_MAX);
-        if elapsed >= planned + limits::NODE_CHECK_OUTAGE {
+        if elapsed >= planned + timers::NODE_CHECK_OUTAGE {
             for record in self.records.values_mut().filter(|record| record.liveness != Liveness::Silent) {
                 (record.heartbeat_at, record.heartbeat_requested) = (self.clock, None);
             }
@@ -236,7 +236,7 @@ impl Monitor {
             } else if suspects.contains(name.as_str()) {
                 match record.heartbeat_requested {
                     Some(at)
-                        if record.heartbeat_at <= at && self.clock - at >= limits::NODE_RESPONSE_TIMEOUT =>
+                        if record.heartbeat_at <= at && self.clock - at >= timers::NODE_RESPONSE_TIMEOUT =>
                     {
                         record.liveness = Liveness::Unreachable;
                     }
@@ -279,7 +279,7 @@ impl Monitor {
             limiter.refill(zone_counts.rate(lost.cluster, &self.options), step);
         }
         let mut waiting = Vec::new();
-        let down_grace = (self.grace * limits::NODE_DOWN_GRACE_PERCENT / 100).max(self.overdue);
+        let down_grace = (self.grace * timers::NODE_DOWN_GRACE_PERCENT / 100).max(self.overdue);
         let is_resuming = self.resumed.is_some_and(|at| self.clock - at <= self.grace);
         for ((node, _), record) in nodes.iter().zip(self.records.values_mut()) {
             let is_due = match health::condition(node, health::READY).map(|ready| ready.status.as_str()) {

@@ -14,7 +14,7 @@ use super::taints::{NO_EXECUTE, UNREACHABLE};
 use crate::pods::{self, Pod};
 
 /// The `tolerationSeconds` that admission sets by default.
-const DEFAULT_TOLERATION_S: i64 = 300;
+const DEFAULT_TOLERATION_S: i64 = client::timers::DEFAULT_TOLERATION.as_secs() as i64;
 
 /// Returns whether the pod may be replaced early: it is a stateless replica of `set` with only the default
 /// toleration.

@@ -8,7 +8,7 @@ use client::{
     error::chain,
     neighbors::{self, Neighbor},
     protected::{self, HEARTBEATS},
-    refs,
+    refs, timers,
 };
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
@@ -66,13 +66,13 @@ impl Watch {
             }
             // The time that the controller spent sending requests does not count toward the nodes' heartbeat
             // timeouts, unless it reached `NODE_CHECK_OUTAGE`.
-            since = if started.elapsed() < limits::NODE_CHECK_OUTAGE { Instant::now() } else { started };
+            since = if started.elapsed() < timers::NODE_CHECK_OUTAGE { Instant::now() } else { started };
             self.assign(plan.assignments).await;
             is_busy |= self.probe(&mut monitor, &plan.probes).await;
-            planned = if is_busy { limits::NODE_CHECK_INTERVAL_MIN } else { self.period };
-            sleep(limits::NODE_CHECK_INTERVAL_MIN).await;
+            planned = if is_busy { timers::NODE_CHECK_INTERVAL_MIN } else { self.period };
+            sleep(timers::NODE_CHECK_INTERVAL_MIN).await;
             if !is_busy {
-                _ = timeout(planned.saturating_sub(limits::NODE_CHECK_INTERVAL_MIN), self.wakeup.notified())
+                _ = timeout(planned.saturating_sub(timers::NODE_CHECK_INTERVAL_MIN), self.wakeup.notified())
                     .await;
             }
         }
@@ -99,7 +99,7 @@ impl Watch {
         let Some(connect) = &self.connect else { return false };
         let mut has_suspect = false;
         for node in nodes {
-            let outcome = timeout(limits::NODE_PROBE_TIMEOUT, connect(node.address)).await;
+            let outcome = timeout(timers::NODE_PROBE_TIMEOUT, connect(node.address)).await;
             let error = outcome.map(|connected| connected.err().map(|error| error.kind()));
             has_suspect |= monitor
                 .record_probe(&node.name, matches!(error, Ok(None | Some(ErrorKind::ConnectionRefused))));
@@ -111,14 +111,14 @@ impl Watch {
     /// that rejects writes.
     async fn wait_until_current(&self) {
         loop {
-            match timeout(limits::NODE_CHECK_OUTAGE, self.round_trip()).await {
+            match timeout(timers::NODE_CHECK_OUTAGE, self.round_trip()).await {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => {
                     debug!(error = chain(&error), "node health checks are paused: cannot write Leases")
                 }
                 Err(_) => debug!("node health checks are paused: the Lease cache may be stale"),
             }
-            sleep(limits::NODE_CHECK_INTERVAL_MIN).await;
+            sleep(timers::NODE_CHECK_INTERVAL_MIN).await;
         }
     }
 

@@ -1,9 +1,12 @@
 //! Health checks for this machine's server and agent.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use async_recursion::async_recursion as boxed;
-use client::grpc::ClientTls;
+use client::{
+    grpc::ClientTls,
+    timers::{NODE_GRACE, SUPERVISOR_PROBE_TIMEOUT as PROBE_TIMEOUT},
+};
 use futures::future::select_ok;
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 use operations::{files::read, http::Client, identity, pki::Pki};
@@ -11,11 +14,6 @@ use serde_json::Value;
 
 use super::lock;
 use crate::config::{Config, Role};
-
-/// Timeout for one health probe.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a node Lease stays valid after renewal.
-const LEASE_DURATION: Duration = Duration::from_secs(40);
 
 /// Why this machine's server or agent is not healthy.
 #[derive(Debug, thiserror::Error)]
@@ -164,7 +162,7 @@ async fn node_at(client: &Client, url: &str, options: &node::Options) -> Result<
     let started = lock::started(Role::Agent.as_str()).unwrap_or_else(SystemTime::now);
     // If the clock was set back, the start time is in the future, so accept any recent renewal.
     let now = SystemTime::now();
-    let mut outcome = check_node(&node, &lease, if started > now { now - LEASE_DURATION } else { started });
+    let mut outcome = check_node(&node, &lease, if started > now { now - NODE_GRACE } else { started });
     if let Err(ProbeError::NodeCondition { awaits_cni, .. }) = &mut outcome {
         *awaits_cni =
             crate::cni::is_awaited(&options.data_dir, options.container_runtime_endpoint.as_deref()).await;
@@ -195,6 +193,8 @@ fn check_node(node: &Node, lease: &Lease, started: SystemTime) -> Result<(), Pro
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use serde_json::{from_value, json};
 
     use super::*;

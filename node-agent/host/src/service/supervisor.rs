@@ -9,7 +9,7 @@ use std::{
 };
 
 use async_recursion::async_recursion as boxed;
-use client::error::chain;
+use client::{error::chain, timers};
 use operations::files::failed;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tracing::{error, info, warn};
@@ -17,14 +17,10 @@ use tracing::{error, info, warn};
 use super::{BINARY, Error, SUPERVISED, Unhealthy, lock};
 use crate::config::{Config, Role};
 
-/// Interval for polling the children. An adopted process may not be our child, so its exit raises no SIGCHLD.
-const POLL: Duration = Duration::from_millis(250);
 /// Polling interval while a child is stopping. It is short, because any delay is downtime.
 const STOP_POLL: Duration = Duration::from_millis(20);
 /// Time that a child has to exit after SIGTERM, and again after SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Backoff for restarting a child that has exited.
-const RESTART: retry::Policy = retry::RESTART.up_to(Duration::from_secs(10));
 /// The backoff resets after a child has run for this long.
 const STABLE: Duration = Duration::from_secs(60);
 
@@ -143,7 +139,7 @@ impl Supervisor {
         }
         loop {
             self.reconcile();
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(timers::SUPERVISOR_POLL).await;
         }
     }
 
@@ -221,7 +217,7 @@ impl State {
 
     fn back_off(&mut self) -> Duration {
         (self.exits, self.failures) = (self.exits.saturating_add(1), self.failures.saturating_add(1));
-        let wait = RESTART.delay(self.failures);
+        let wait = timers::SUPERVISOR_RESTART.delay(self.failures);
         self.next_start = Instant::now() + wait;
         wait
     }

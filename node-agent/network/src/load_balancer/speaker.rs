@@ -6,6 +6,7 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use client::timers;
 use futures::future::join_all;
 use tokio::{net::TcpStream, sync::watch, time::MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -20,7 +21,7 @@ struct Liveness(BTreeMap<SocketAddr, u32>);
 
 impl Liveness {
     fn is_dead(&self, node: &SocketAddr) -> bool {
-        self.0.get(node).is_some_and(|missed| *missed >= limits::PROBES_MISSED_MAX)
+        self.0.get(node).is_some_and(|missed| *missed >= timers::POOL_PROBE_FAILURES)
     }
 
     /// Returns the nodes to probe: for each address, the higher-priority nodes up to the first live one.
@@ -51,7 +52,7 @@ impl Liveness {
 pub(super) async fn run(mut plans: watch::Receiver<Plan>, shutdown: &CancellationToken) {
     // `held` maps each address to the number of rounds for which this node has held it.
     let (mut liveness, mut held) = (Liveness::default(), BTreeMap::new());
-    let mut rounds = tokio::time::interval(limits::PROBE_INTERVAL);
+    let mut rounds = tokio::time::interval(timers::POOL_PROBE);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let work = async {
         loop {
@@ -70,7 +71,7 @@ pub(super) async fn run(mut plans: watch::Receiver<Plan>, shutdown: &Cancellatio
 }
 
 async fn probe(node: SocketAddr) -> (SocketAddr, bool) {
-    (node, matches!(tokio::time::timeout(limits::PROBE_INTERVAL, TcpStream::connect(node)).await, Ok(Ok(_))))
+    (node, matches!(tokio::time::timeout(timers::POOL_PROBE, TcpStream::connect(node)).await, Ok(Ok(_))))
 }
 
 /// Renews the `owned` addresses for another round and releases all others.
@@ -87,8 +88,8 @@ async fn hold(held: &mut BTreeMap<IpAddr, u32>, owned: &BTreeSet<IpAddr>) {
     }
     for &address in owned {
         let round = *held.entry(address).and_modify(|round| *round = round.wrapping_add(1)).or_insert(0);
-        let is_due = round < limits::ANNOUNCEMENTS || round.is_multiple_of(limits::ANNOUNCEMENT_ROUNDS);
-        let added = announce::add(address, limits::ADDRESS_LIFETIME).await;
+        let is_due = round < timers::POOL_ANNOUNCEMENTS || round.is_multiple_of(limits::ANNOUNCEMENT_ROUNDS);
+        let added = announce::add(address, timers::POOL_ADDRESS_LIFETIME).await;
         match added.and_then(|()| if is_due { announce::announce(address) } else { Ok(()) }) {
             _ if round > 0 => {}
             Ok(()) => info!(%address, "announcing a load balancer address"),
