@@ -40,7 +40,7 @@ impl Install {
     pub fn run(self) -> anyhow::Result<()> {
         install::require_root()?;
         let _lock = Lock::take("install")?;
-        let settings = install::complete(self.settings.0)?;
+        let (settings, defaults) = install::complete(self.settings.0)?;
         let config = install::preview(&settings)?;
         let server_dir = config.data_dir(Role::Server);
         let is_new_cluster = config.get("join").is_none() && !server_dir.join("store").exists();
@@ -57,6 +57,7 @@ impl Install {
         if install::creates_cluster(&config) {
             install::create_cluster(&config)?;
         }
+        install::record_defaults(&defaults)?;
         install::write(&settings)?;
         println!("the configuration is in {}", config::FILE);
         if must_rejoin {
@@ -81,11 +82,12 @@ impl Install {
                 Some(Ok(true)) => "The change was reverted, and the previous configuration is running.",
                 Some(Ok(false) | Err(_)) | None => {
                     "The service keeps retrying; `journalctl -u kontiki` shows its log. Run `kontiki \
-                     install` again with the flags to change, or `kontiki uninstall`."
+                     install` again with the flags to change."
                 }
             };
             anyhow::bail!("{error:#}\n\n{advice}");
         }
+        install::record_defaults(&Config::default())?;
         if let Err(error) = program::block_on(install::label_node(&config))? {
             let error = anyhow::Error::from(error);
             eprintln!("cannot label the Node as a server: {error:#}\nRun `kontiki install` again to retry.");

@@ -84,7 +84,7 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
     if left.as_ref().is_some_and(|left| annotation(&left.metadata, JOIN_KEY) != key(node).as_deref()) {
         return Ok(Some(format!(
             "node name {name} was used by another machine, which may still have its certificate: \
-             choose another name, or release it with \
+             choose another name with --name. If that machine is erased or trusted, release the name with \
              `kubectl -n {LEFT_NAMESPACE} delete configmap {name}`"
         )));
     }
@@ -93,12 +93,38 @@ async fn reserve(client: &Client, node: &Node) -> Result<Option<String>, Error> 
         result => result?,
     };
     if key(&stored) != key(node) {
-        return Ok(Some(format!(
-            "node {name} already exists: choose another name, or remove the existing node with \
-             `kubectl delete node {name}`"
-        )));
+        return Ok(Some(name_in_use(&stored)));
     }
     let Some(left) = left else { return Ok(None) };
     if_found(client.delete_seen(&*left).await)?;
     Ok(None)
+}
+
+/// Suggests deleting the Node only if its machine has stopped responding.
+fn name_in_use(node: &Node) -> String {
+    let name = refs::name(node);
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let replacement = match conditions.any(|of| of.type_ == "Ready" && of.status == "Unknown") {
+        true => format!("delete the Node and its pods with `kubectl delete node {name}`"),
+        false => "power it off, and try again in a minute".to_owned(),
+    };
+    format!(
+        "node {name} already exists: choose another name with --name, or change this machine's host name. \
+         Only if this machine replaces that one, {replacement}"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_a_silent_node_is_suggested_for_deletion() {
+        for (ready, is_suggested) in [("True", false), ("False", false), ("Unknown", true)] {
+            let node = json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}});
+            assert_eq!(name_in_use(&from_value(node).unwrap()).contains("kubectl delete"), is_suggested);
+        }
+    }
 }

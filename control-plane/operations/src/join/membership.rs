@@ -23,7 +23,7 @@ use crate::{
     presence,
 };
 
-/// Connect timeout when probing a server's previous peer URL.
+/// Connect timeout when probing a server's peer URL.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The response to a server that was added to the cluster.
@@ -88,6 +88,11 @@ impl apiserver::membership::Membership for Members {
             ));
         };
         let mut members = self.members().await?;
+        if let Some(other) = occupant(&members, name, peer_url) {
+            let is_running =
+                other.id == self.member.member_id().0 || is_listening(&other.peer_ur_ls.concat()).await;
+            return Err(conflict(occupied(other, peer_url, is_running)));
+        }
         // The store adds a learner and requests its promotion in two writes. An earlier attempt may have been
         // interrupted between them, so replace its learner, which would never become a voter.
         if !is_new(&members, name, peer_url)?
@@ -125,10 +130,10 @@ impl apiserver::membership::Membership for Members {
         }
         let is_own = id == self.member.member_id().0 && self.options.peer_url().as_deref() == Some(peer_url);
         // A clone of a server's disk must not replace the running original.
-        let probe = timeout(PROBE_TIMEOUT, TcpStream::connect(former.trim_start_matches("https://")));
-        if !is_own && probe.await.is_ok_and(|connected| connected.is_ok()) {
+        if !is_own && is_listening(&former).await {
             return Err(conflict(format!(
-                "a process is still listening for the server {name} at {former}: stop it"
+                "the server {name} is still running at {former}, so this machine has a copy of its data. Only if this \
+                 machine replaces it, stop that server"
             )));
         }
         let moved = pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url.to_owned()] };
@@ -205,16 +210,34 @@ fn is_new(members: &[pb::Member], name: &str, peer_url: &str) -> Result<bool, St
     if !api::names::is_dns_subdomain(name) {
         return Err(Status::bad_request(format!("{name:?} is not a valid server name")));
     }
-    let is_there = |member: &pb::Member| member.peer_ur_ls == [peer_url];
+    Ok(!members.iter().any(|member| member.peer_ur_ls == [peer_url]))
+}
+
+/// Returns the started member that has this name or peer URL.
+fn occupant<'a>(members: &'a [pb::Member], name: &str, peer_url: &str) -> Option<&'a pb::Member> {
     let mut started = members.iter().filter(|member| !member.name.is_empty());
-    match started.find(|member| member.name == name || is_there(member)) {
-        Some(pb::Member { name, peer_ur_ls, .. }) => Err(conflict(format!(
-            "server {name} already exists at {}. If it is lost, run `kontiki leave --server-name {name}` \
-             on another server",
-            peer_ur_ls.concat()
-        ))),
-        None => Ok(!members.iter().any(is_there)),
+    started.find(|member| member.name == name || member.peer_ur_ls == [peer_url])
+}
+
+/// Explains why a server cannot join in the place of `other`. Never suggests removing a running server.
+fn occupied(other: &pb::Member, peer_url: &str, is_running: bool) -> String {
+    let (name, url) = (&other.name, other.peer_ur_ls.concat());
+    let remedy = match url == peer_url {
+        true => "use another address with --advertise",
+        false => "choose another name with --name, or change this machine's host name",
+    };
+    if is_running {
+        return format!("server {name} already exists at {url}: {remedy}");
     }
+    format!(
+        "server {name} already exists at {url}, but does not respond: {remedy}. Only if this machine replaces \
+         that server, remove it with `kontiki leave --server-name {name}` on another server"
+    )
+}
+
+async fn is_listening(peer_url: &str) -> bool {
+    let probe = timeout(PROBE_TIMEOUT, TcpStream::connect(peer_url.trim_start_matches("https://")));
+    probe.await.is_ok_and(|connected| connected.is_ok())
 }
 
 /// Returns the ID of the member with this name or peer URL (unstarted members have no name). Fails for the
@@ -266,9 +289,16 @@ mod tests {
         let check = |name, url| is_new(&members(), name, url).map_err(|status| status.code);
         assert_eq!(check("s3", "https://c:2380"), Ok(true));
         assert_eq!(check("s2", "https://b:2380"), Ok(false));
-        assert_eq!(check("s1", "https://c:2380"), Err(409));
-        assert_eq!(check("s3", "https://a:2380"), Err(409));
         assert_eq!(check("S 3", "https://c:2380"), Err(400));
+        let members = members();
+        assert_eq!(occupant(&members, "s2", "https://b:2380"), None);
+        for (name, url, flag) in [("s1", "https://c:2380", "--name"), ("s3", "https://a:2380", "--advertise")]
+        {
+            let [running, down] = [true, false]
+                .map(|is_running| occupied(occupant(&members, name, url).unwrap(), url, is_running));
+            assert!(running.contains(flag) && !running.contains("leave"), "{running}");
+            assert!(down.find(flag).unwrap() < down.find("leave --server-name s1").unwrap(), "{down}");
+        }
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! Every step is idempotent, so an interrupted command can be run again.
 
+mod defaults;
 mod error;
 mod kubeconfig;
 mod libraries;
@@ -18,6 +19,8 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
+pub use defaults::record as record_defaults;
+pub(crate) use defaults::refresh as refresh_defaults;
 pub use error::{Error, PreflightError};
 use k8s_openapi::api::core::v1::Node;
 pub(crate) use kubeconfig::issue as issue_kubeconfig;
@@ -78,9 +81,11 @@ pub fn preview(settings: &Config) -> Result<Config, Error> {
 }
 
 /// Adds the defaults for a new machine, and rejects flags that would remove an installed machine from its
-/// cluster.
-pub fn complete(mut settings: Config) -> Result<Config, Error> {
-    let (before, after) = (Config::load()?, preview(&settings)?);
+/// cluster. Also returns the defaults alone, for [`record_defaults`].
+pub fn complete(mut settings: Config) -> Result<(Config, Config), Error> {
+    let before = Config::load()?;
+    defaults::forget(&before, &mut settings)?;
+    let after = preview(&settings)?;
     let (server_dir, agent_dir) = (before.data_dir(Role::Server), before.data_dir(Role::Agent));
     let (is_server, is_node) = (server_dir.join("store").exists(), agent_dir.join("joined.json").exists());
     let is_founder = is_server && !server_dir.join("joined.json").exists();
@@ -120,9 +125,7 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
             return Err(Error::DataDirChanged(role, before.data_dir(role)));
         }
     }
-    let is_new = !Role::ALL
-        .iter()
-        .any(|role| ["store", "joined.json"].iter().any(|name| after.data_dir(*role).join(name).exists()));
+    let (is_new, mut derived) = (is_new(&after), Config::default());
     if !is_new
         && settings.get("name").is_some()
         && before.get("name").is_some_and(|name| Some(name) != after.get("name"))
@@ -131,13 +134,23 @@ pub fn complete(mut settings: Config) -> Result<Config, Error> {
     }
     if is_new && after.get("name").is_none() {
         // Save the machine's name in the configuration, because the hostname that it defaults to may change.
-        settings.set("name", after.name());
+        derived.set("name", after.name());
     }
     if after.has(Role::Server) && after.get("server").is_none() {
         // Set the server role explicitly, so that the machine remains a server if `join` is added later.
-        settings.set("server", true);
+        derived.set("server", true);
     }
-    Ok(settings)
+    for (key, value) in derived.iter() {
+        settings.set(key, value.clone());
+    }
+    Ok((settings, derived))
+}
+
+/// Whether this machine has yet to create or join a cluster.
+fn is_new(config: &Config) -> bool {
+    let has_data =
+        |role| ["store", "joined.json"].iter().any(|name| config.data_dir(role).join(name).exists());
+    !Role::ALL.into_iter().any(has_data)
 }
 
 /// Whether the node must join again, because `config` has a new token from its own cluster, restored from

@@ -296,6 +296,7 @@ fn remove_files(config: &Config, unit: &Path, progress: &(dyn Fn(&str) + Sync)) 
     for path in [unit, upgrade::DIRECTORY.as_ref(), RUN_DIR.as_ref(), config::KUBECONFIG.as_ref()] {
         data_dir::remove(path)?;
     }
+    data_dir::remove(super::defaults::FILE.as_ref())?;
     data_dir::remove(node_agent::node::shutdown::SETTINGS.as_ref())?;
     // If the configuration directory is a symlink, remove only the link. It may point into the operator's
     // repository, where the configuration file must be preserved.

@@ -27,10 +27,10 @@ use rustix::{
 };
 use serde_json::Value;
 
-use super::{Error, health, settings};
+use super::{Error, health, lock, settings};
 use crate::{
     config::{self, Config, Flags, Role, SERVER_USER},
-    data_dir, restore,
+    data_dir, install, restore,
 };
 
 /// The default `listen-etcd` address of an installed server, used by commands such as `kontiki store snapshot`.
@@ -45,6 +45,13 @@ const SERVER_POLL: Duration = Duration::from_millis(250);
 pub fn prepare_child(role: Role, flags: &Flags) -> Result<(Vec<String>, settings::Values), Error> {
     let mut config = Config::load()?;
     flags.check(&config)?;
+    // A running `kontiki install` has just derived the defaults, and may be writing the files.
+    if role == settings::main_role(&config)
+        && lock::holder("install").is_none()
+        && let Err(why) = install::refresh_defaults(&mut config)
+    {
+        program::print_error(&format!("cannot update the default name: {}\n", chain(&why)));
+    }
     match role {
         Role::Server => claim_for_server(&config)?,
         Role::Agent => prepare_agent(&mut config)?,
@@ -264,6 +271,10 @@ fn prepare_agent(config: &mut Config) -> Result<(), Error> {
     if (!has_joined || is_invalid) && !dir.join("left").exists() {
         let token = program::block_on(own_token(config))??;
         config.set("token", token);
+        if let Some(name) = Config::load()?.text("name").filter(|_| !has_joined) {
+            // The server may have followed a new host name while this process waited for it.
+            config.set("name", name);
+        }
     }
     Ok(())
 }

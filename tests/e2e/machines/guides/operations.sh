@@ -24,14 +24,23 @@ start_three_servers() {
 	new_machine n1 21
 	page s1 '--virtual-ip' 10.0.0.100="$virtual_ip"
 	token=$(page s1 'token create --server')
+	with_duplicate_name s2 'TOKEN --server' 10.0.0.100="$virtual_ip" TOKEN="$token"
 	for name in s2 s3; do page $name 'TOKEN --server' 10.0.0.100="$virtual_ip" TOKEN="$token"; done
 	await "three servers vote" expect "ready voters" 3 count '^s. +ready +yes' page s1 'status'
 	token=$(page s2 'token create$')
+	with_duplicate_name n1 'TOKEN$' 10.0.0.100="$virtual_ip" TOKEN="$token"
 	page n1 'TOKEN$' 10.0.0.100="$virtual_ip" TOKEN="$token"
 	page s3 'kubeconfig'
 	expect "the kubeconfig's permissions" 600 on s3 'stat -c %a ~operator/kubeconfig'
 	on s3 "grep -F $virtual_ip ~operator/kubeconfig && install -m 644 ~operator/kubeconfig /shared"
 	expect "ready nodes" 4 count ' Ready ' k n1 --kubeconfig /shared/kubeconfig get nodes
+}
+
+# MACHINE 'WORDS' [EXAMPLE=VALUE...]: tries to join with the host name of s1, and then corrects the name.
+with_duplicate_name() {
+	on "$1" 'hostname s1'
+	prints 'another name with --name' page "$@" || fail "$1 was not told to choose another name"
+	on "$1" "hostname $1"
 }
 
 join_tokens() {

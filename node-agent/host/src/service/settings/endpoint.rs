@@ -7,8 +7,9 @@
 use std::sync::Arc;
 
 use api::{
-    Reason, Status,
+    GroupVersionResource, Reason, Status,
     identity::{NODE_TOKENS, NODES, SERVER_TOKENS},
+    objects::Target,
 };
 use apiserver::endpoint::{Call, Query, Service, ServiceResponse};
 use http::Method;
@@ -19,6 +20,7 @@ use kontiki::{
         client::{Compare, Range},
     },
 };
+use registry::Registry;
 use serde_json::{Value, json};
 
 use super::{Error, State, Values, files, join_state, state::Report};
@@ -38,9 +40,18 @@ const WRITE_ATTEMPTS_MAX: usize = 5;
 pub fn serve(server: Builder, values: Values) -> Builder {
     server.before_serving(move |name, api, store| {
         let Some(store) = store else { return };
-        let endpoint = Endpoint { name: name.to_owned(), values: values.clone(), store };
+        let registry = api.access().registry().clone();
+        let endpoint = Endpoint { name: name.to_owned(), values: values.clone(), store, registry };
         api.access().serve("settings", Arc::new(endpoint));
     })
+}
+
+/// Returns the path for a joining machine. The request conflicts if a ready Node has the name `new_node`.
+pub(super) fn path_for_joining(new_node: Option<String>) -> String {
+    let Some(name) = new_node else { return PATH.to_owned() };
+    let mut query = Query::default();
+    query.push("newNode", name);
+    format!("{PATH}?{}", query.encode())
 }
 
 pub(super) async fn get(config: &Config) -> Result<State, Error> {
@@ -71,6 +82,7 @@ struct Endpoint {
     name: String,
     values: Values,
     store: store::Handle,
+    registry: Registry,
 }
 
 #[async_trait]
@@ -82,7 +94,10 @@ impl Service for Endpoint {
         let state = match call.method {
             Method::POST if is_in("system:masters") => self.update(Some(&call.query)).await?,
             Method::GET if is_in("system:masters") => self.update(None).await?,
-            Method::GET if is_in(SERVER_TOKENS) => published(self.update(None).await?)?,
+            Method::GET if is_in(SERVER_TOKENS) => {
+                self.check_new_node(&call.query).await?;
+                published(self.update(None).await?)?
+            }
             Method::GET if is_in(NODE_TOKENS) => for_nodes(published(self.update(None).await?)?),
             Method::GET if is_in(NODES) => for_nodes(self.read().await?.0),
             _ => return Err(Status::failure(Reason::Forbidden, "run `kontiki config` on a server")),
@@ -92,6 +107,22 @@ impl Service for Endpoint {
 }
 
 impl Endpoint {
+    /// A join token cannot read Nodes, so the server checks the name.
+    async fn check_new_node(&self, query: &Query) -> Result<(), Status> {
+        let Some(name) = query.get("newNode").filter(|name| api::names::is_dns_subdomain(name)) else {
+            return Ok(());
+        };
+        let target = Target::new(GroupVersionResource::new("", "v1", "nodes"), "", name);
+        let node = match self.registry.get(&target, "").await {
+            Err(why) if why.is(Reason::NotFound) => return Ok(()),
+            found => api::json::from_slice(&found?).map_err(Status::internal)?,
+        };
+        if client::nodes::is_ready(&node) {
+            return Err(Status::failure(Reason::Conflict, format!("node {name} already exists")));
+        }
+        Ok(())
+    }
+
     /// Refreshes this server's report, and applies a request. Reads refresh it too, so that a machine that
     /// joins immediately after this server's start inherits the current settings.
     async fn update(&self, request: Option<&Query>) -> Result<State, Status> {

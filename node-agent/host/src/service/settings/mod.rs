@@ -70,6 +70,11 @@ pub enum Error {
     Files(Vec<String>),
     #[error("{key}: {reason}")]
     Key { key: String, reason: &'static str },
+    #[error(
+        "another machine is running as the node {0}: choose another name with --name, or change this \
+         machine's host name"
+    )]
+    NameInUse(String),
     #[error("every server must be ready, and any upgrade finalized: see `kontiki status`")]
     Busy,
     #[error("the server denies the requests of nodes: keep Node in the list of authorizers")]
@@ -96,7 +101,7 @@ pub async fn preflight(own: &Config) -> Result<(), Error> {
     let Some(invitation) = pending_invitation(own).filter(|_| own.has(Role::Server)) else { return Ok(()) };
     // The service reports all other errors, and retries until the cluster is reachable.
     match tokio::time::timeout(PREFLIGHT_TIMEOUT, fetch(own, &invitation)).await {
-        Ok(Err(why @ (Error::Files(_) | Error::Key { .. }))) => Err(why),
+        Ok(Err(why @ (Error::Files(_) | Error::Key { .. } | Error::NameInUse(_)))) => Err(why),
         Ok(_) | Err(_) => Ok(()),
     }
 }
@@ -121,10 +126,19 @@ pub(crate) fn check_files() -> Result<(), Error> {
     files::check(&own, &Overlay::read(&own)?.inherited, &State::default())
 }
 
-/// Reads the settings with a join token, and checks the files that this machine would need.
+/// Reads the settings with a join token, and checks the name and the files that this machine would need.
 #[boxed]
 pub(crate) async fn fetch(own: &Config, invitation: &Invitation) -> Result<Values, Error> {
-    let found = invitation.find(endpoint::PATH).await?.map(api::json::from_value::<State>);
+    // A server joins before its node. If only the node were refused, the server would keep the wrong name.
+    let has_new_node = own.roles() == Role::ALL
+        && own.get("agent-server").is_none()
+        && !own.data_dir(Role::Agent).join("pki/client.crt").exists();
+    let found = match invitation.find(&endpoint::path_for_joining(has_new_node.then(|| own.name()))).await {
+        Err(operations::join::Error::Server(operations::http::Error::Refused { code: 409, .. })) => {
+            return Err(Error::NameInUse(own.name()));
+        }
+        found => found?.map(api::json::from_value::<State>),
+    };
     if found.is_none() {
         kontiki::program::print_error(&format!(
             "warning: {} is not an installed server, or is too old to share its settings: only the network \
@@ -206,7 +220,7 @@ fn pending_invitation(own: &Config) -> Option<Invitation> {
     ["joined.json", "store", "left"].iter().all(|name| !dir.join(name).exists()).then_some(invitation)
 }
 
-fn main_role(config: &Config) -> Role {
+pub(super) fn main_role(config: &Config) -> Role {
     if config.has(Role::Server) { Role::Server } else { Role::Agent }
 }
 
