@@ -81,6 +81,6 @@ measure backup
 backed_up=$before backup=$(kontiki volume list "$volume" | awk 'NR == 2 { print $1 }')
 measure move
 verify "$(acknowledged)"
-await kontiki volume purge "$volume.epoch-0"
+await kontiki volume purge "$volume.epoch-0" --force
 measure restore --overwrite --backup "$backup"
 verify "$backed_up"

@@ -121,7 +121,7 @@ a_disk_is_full() {
 	local volume
 	create_database scratch s3
 	volume=$(volume_of scratch)
-	refuses 'trash' page s3 'volume purge' NAME="$volume"
+	refuses 'not in the trash' page s3 'volume purge' NAME="$volume --force"
 	delete_database scratch
 	await "the volume is in the trash" prints "$volume .*in trash" page s3 'volume list'
 	# The server soon releases its 384 MiB reserve. Free space must still stay below the node's 15% threshold.
@@ -129,7 +129,7 @@ a_disk_is_full() {
 	await "the server reports the full disk" prints '\[-\]store-space' on s3 \
 		'cat /dev/zero >>/var/lib/filler || kubectl --kubeconfig /etc/kontiki/kubeconfig get --raw "/readyz?verbose"'
 	await "the node reports DiskPressure" k wait node/s3 --for condition=DiskPressure --timeout 0
-	page s3 'volume purge' NAME="$volume"
+	page s3 'volume purge' NAME="$volume --force"
 	expect "the purged volume" '' on s3 "find /var/lib/kontiki-agent/agent/volumes -name '*$volume*'"
 	on s3 'rm /var/lib/filler; mount -o remount,size=4G /var/lib'
 	say "waiting for DiskPressure to clear, which takes five minutes, as with the kubelet"

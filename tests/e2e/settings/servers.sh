@@ -22,6 +22,7 @@ settings server joined.json <<END
 END
 start server-3 kontiki server --config joined.json --data-dir server-3 --advertise 192.0.2.3 --listen 192.0.2.3:6444
 await_api server-3 https://192.0.2.3:6444
+refuses 'appears to be running' kontiki leave --data-dir server-2 --port 6444 --server-name server-3
 stop server-3
 await kontiki leave --data-dir server-2 --port 6444 --server-name server-3
 kubectl --server https://192.0.2.1:6444 create configmap kept
@@ -59,6 +60,8 @@ await prints 'hub cannot be used' kontiki clusterset status "${member[@]}"
 token=$(kontiki clusterset token --data-dir first --member east)
 kontiki clusterset join 192.0.2.5:6444 "${member[@]}" --name east --token "$token"
 await lacks 'hub cannot be used' kontiki clusterset status "${member[@]}"
-kontiki clusterset remove east --data-dir first
+await prints 'east +yes' kontiki clusterset status --data-dir first
+refuses 'east is healthy' kontiki clusterset remove east --data-dir first
+kontiki clusterset remove east --data-dir first --force
 await lacks east kontiki clusterset status --data-dir first
 stop member first

@@ -37,6 +37,7 @@ kontiki volume password "$volume" --key-file backup.key >password
 prints "$backup" restic snapshots --password-file password --repo "$(dirname "$(find .kontiki -path "*/$volume/config")")"
 await prints 'trash.*trash' kontiki volume list --local
 mapfile -t trashed < <(kontiki volume list --local | awk '/trash/ { print $2 }')
-kontiki volume purge "${trashed[0]}"
+refuses permanently kontiki volume purge "${trashed[0]}"
+kontiki volume purge "${trashed[0]}" --force
 prints PersistentVolume kontiki volume recover "${trashed[1]}"
 lacks trash kontiki volume list --local

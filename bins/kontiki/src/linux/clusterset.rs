@@ -8,7 +8,7 @@ use multicluster::admin;
 use operations::join::{Invitation, clusterset::Administrator};
 use store_ctl::Table;
 
-use super::location::Location;
+use super::{confirmation::Confirmation, location::Location};
 use crate::{duration, logs::escape_for_terminal};
 
 /// Lifetime of the join token that `kontiki clusterset init` prints.
@@ -56,10 +56,13 @@ enum Command {
     },
     /// Remove this cluster from its set. Imported Services are deleted; placed workloads remain
     Leave,
-    /// On the hub: remove a member from the set and revoke its credential
+    /// On the hub: remove a member from the set and revoke its credential. Asks for confirmation if the
+    /// member is healthy
     Remove {
         /// Name of the member
         name: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
     /// On a hub restored from a backup: allow the members to reconnect
     Resume,
@@ -103,7 +106,16 @@ impl Command {
                     );
                 }
             }
-            Self::Remove { name } => {
+            Self::Remove { name, confirmation } => {
+                let set = admin::status(cluster.client()).await?;
+                // A restored hub has only outdated health reports.
+                let is_current_hub = set.hub == set.name && !set.is_suspended;
+                let is_healthy = set.members.iter().any(|member| member.name == name && member.is_healthy);
+                if is_current_hub && is_healthy && name != set.name {
+                    confirmation.require(&format!(
+                        "the member {name} is healthy. Removing it disconnects its Services from the set"
+                    ))?;
+                }
                 admin::remove(cluster.client(), &name).await?;
                 println!(
                     "{name} is removed. If it is currently unreachable, run `kontiki clusterset leave` \

@@ -7,9 +7,12 @@ use clap::Args;
 use host::{
     config::{self, Config, Role},
     install,
+    status::{self, State},
 };
 use kontiki::program;
 use operations::ClusterAdmin;
+
+use super::confirmation::Confirmation;
 
 /// Remove this machine or a failed server from the cluster; `uninstall` also deletes the files.
 ///
@@ -25,12 +28,15 @@ pub struct Leave {
     /// On a machine that is also a server, remove only the node
     #[arg(long, conflicts_with_all = ["server_name", "data_dir"])]
     node_only: bool,
-    /// Remove the named server instead, for example after its machine has failed
+    /// Remove the named server instead, for example after its machine has failed. Asks for confirmation if
+    /// that server is running
     #[arg(long, value_name = "NAME")]
     server_name: Option<String>,
     /// Port of the API server on this machine [default: 6443]
     #[arg(long)]
     port: Option<u16>,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 impl Leave {
@@ -56,7 +62,18 @@ impl Leave {
             let (_, port) = config::find_server(Some(&dir), self.port)?;
             let admin = ClusterAdmin::new(&dir, port);
             let name = match &self.server_name {
-                Some(name) => program::block_on(admin.remove_member(name))?.map(|()| name.clone())?,
+                Some(name) => {
+                    // Without a quorum, report that error rather than ask.
+                    program::block_on(admin.members())??;
+                    if may_be_running(&program::block_on(status::of_server(&dir, port))?.servers, name) {
+                        self.confirmation.require(&format!(
+                            "the server {name} appears to be running. Removing it stops it, and the cluster \
+                             tolerates fewer failures until it rejoins"
+                        ))?;
+                    }
+                    program::block_on(admin.remove_member(name))??;
+                    name.clone()
+                }
                 None => program::block_on(admin.leave())??,
             };
             println!("the server {name} has left the cluster");
@@ -79,6 +96,19 @@ impl Leave {
         println!("the node {name} has left the cluster");
         Ok(())
     }
+}
+
+/// Whether the server with this name or peer URL works, or needs only a repair of its machine. Also true if
+/// the members are unknown.
+fn may_be_running(servers: &[status::Server], name: &str) -> bool {
+    servers.iter().any(|server| {
+        let Some(member) = &server.member else { return true };
+        let is_running = match server.state {
+            State::Ready | State::NoSpace | State::PeerPortClosed | State::WrongClock(_) => true,
+            State::NotReady | State::Untrusted(_) | State::Unreachable(_) => false,
+        };
+        is_running && (member.name == name || member.peer_url == name)
+    })
 }
 
 fn is_of_server(dir: &Path) -> bool {

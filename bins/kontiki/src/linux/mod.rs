@@ -6,6 +6,7 @@ mod backup;
 mod certificate;
 mod clusterset;
 mod config;
+mod confirmation;
 mod doctor;
 mod down;
 mod encryption;

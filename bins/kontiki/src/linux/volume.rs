@@ -18,7 +18,7 @@ use volume_backups::{
     resources::{OperationSpec, OperationType, VolumeBackup},
 };
 
-use super::{backup::KeyFlag, location::Location};
+use super::{backup::KeyFlag, confirmation::Confirmation, location::Location};
 use crate::cluster::Cluster;
 
 /// List, back up, restore and move local volumes, and recover deleted ones.
@@ -111,6 +111,8 @@ enum Action {
     Purge {
         /// Name of the volume
         name: String,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
@@ -164,8 +166,11 @@ impl Volume {
                     "Recovered {name}. Create this PersistentVolume, then undelete or create its claim."
                 );
             }
-            Action::Purge { name } => {
-                volumes::locate(&nodes()?, &name)?.purge(&name)?;
+            Action::Purge { name, confirmation } => {
+                let directory = volumes::locate(&nodes()?, &name)?;
+                confirmation
+                    .require(&format!("this permanently erases the data of {name} from the trash"))?;
+                directory.purge(&name)?;
                 println!("Erased {name}.");
             }
         }
