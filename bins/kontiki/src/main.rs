@@ -11,6 +11,9 @@ use crate::help::Grouped as _;
 mod output;
 
 mod addon;
+#[cfg(target_os = "linux")]
+#[cfg(test)]
+mod advice_tests;
 mod cluster;
 mod console;
 mod duration;

@@ -78,7 +78,7 @@ pub async fn init(client: &Client, name: &str) -> Result<(), Error> {
             |found: Namespace| !found.metadata.labels.is_some_and(|all| all.contains_key(MEMBER_LABEL));
         if client.all().get_opt(&namespace).await?.is_some_and(is_foreign) {
             return Err(refused(format!(
-                "this cluster has a namespace {namespace}: delete it, or choose another --name"
+                "this cluster has a namespace {namespace}: choose another --name, or delete that namespace and its contents"
             )));
         }
         install(client, true).await?;
@@ -180,7 +180,7 @@ pub async fn leave(client: &Client) -> Result<Option<String>, Error> {
         notify_error = failure_of(hub.namespaced::<Lease>(&namespace).merge(MEMBER, &patch)).await;
     } else if let Some(other) = members(client).await?.iter().find(|other| other.name != membership.name) {
         return Err(refused(format!(
-            "the hub cannot leave while it has members: first run `kontiki clusterset remove {}`",
+            "the hub cannot leave while it has members: run `kontiki clusterset leave` in {} first",
             other.name
         )));
     }
@@ -338,7 +338,7 @@ async fn failure_of<T>(request: impl Future<Output = Result<T, client::Error>>) 
         Ok(Err(why)) if why.is(api::Reason::Unauthorized) => Some(
             "the credential was rejected, which happens after `kontiki clusterset remove`, or after a \
              restore until `kontiki clusterset resume`. For an expired credential, join again with \
-             `kontiki clusterset token --member`"
+             `kontiki clusterset token --member NAME`"
                 .to_owned(),
         ),
         Ok(Err(why)) => Some(chain(&why)),

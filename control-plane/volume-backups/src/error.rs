@@ -29,7 +29,7 @@ pub enum Error {
     LostCatalog(String),
     #[error(
         "this server does not have the volume's current repository; the share must be mounted, and all servers \
-         must share one --backup-location"
+         must share one backup location"
     )]
     NoCatalog,
     #[error(
@@ -69,7 +69,7 @@ pub enum Error {
     #[error("backup {0:.8} is damaged; omit --backup to restore the newest complete copy")]
     DamagedBackup(String),
     #[error(
-        "only node {node} has the newest copy of volume {volume}; restore it there (uncordon the node if necessary), or choose a --backup"
+        "only node {node} has the newest copy of volume {volume}; restore it there (uncordon the node if necessary), or choose an older copy with --backup"
     )]
     CopyElsewhere { volume: String, node: String },
     #[error("the chosen copy of volume {0} is damaged, or no longer the newest")]
@@ -94,13 +94,14 @@ pub enum Error {
     Unresponsive,
     #[error(
         "this server does not find the cluster's backups, which were in {0}; mount the share, and give all servers \
-         the same --backup-location. To accept a new location, run: kubectl patch backuplocation default \
+         the same backup location. To accept a new location, from which those backups cannot be restored, run: \
+         kubectl patch backuplocation default \
          --subresource status --type merge -p '{{\"status\":{{\"id\":null}}}}'"
     )]
     WrongLocation(String),
     #[error(
-        "the backup would be lost with one server's disk; set --backup-location to an S3 bucket, or to a \
-         directory that all servers share"
+        "the backup would be lost with one server's disk; on installed servers, run `kontiki config set \
+         backup-location=LOCATION` with an S3 bucket, or a directory that all servers share"
     )]
     NotShared,
     #[error("the backup location is full, except for the reserve for cluster backups; add or free space")]

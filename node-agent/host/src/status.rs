@@ -14,6 +14,7 @@ use futures::future::join_all;
 use http::{Method, Uri};
 use k8s_openapi::api::core::v1;
 use kontiki::store::clock::now_unix_ms;
+pub use node_agent::limits::PRESSURE_TRANSITION;
 use operations::{
     backup,
     http::{Client, Error},
@@ -82,7 +83,8 @@ impl Status {
         (self.has_remote_backups == Some(false)).then(|| {
             format!(
                 "backups are not stored remotely. Losing a machine loses its local volumes, and losing \
-                 {servers} loses the cluster. Set backup-location to an S3 bucket or a network share."
+                 {servers} loses the cluster. On installed servers, run `kontiki config set \
+                 backup-location=LOCATION` with an S3 bucket or a network share."
             )
         })
     }

@@ -48,8 +48,9 @@ impl Leave {
             None if self.node_only => agent_dir,
             None if self.server_name.is_some() || node::last_options(&agent_dir)?.is_none() => server_dir,
             None if is_of_server(&server_dir) => bail!(
-                "this machine is a node and a server: `kontiki uninstall` removes both, `kontiki leave --node-only` the node, and \
-                 `kontiki leave --data-dir {}` the server",
+                "this machine is a node and a server: `kontiki leave --node-only` removes the node, \
+                 `kontiki leave --data-dir {}` removes the server, and `kontiki uninstall` removes both and \
+                 deletes their data",
                 server_dir.display()
             ),
             None => agent_dir,
@@ -80,8 +81,8 @@ impl Leave {
             if is_own {
                 operations::files::write_private(&dir.join(install::LEFT), b"")?;
                 println!(
-                    "{} still contains the cluster's keys and data: delete it, or run `kontiki \
-                     reset-server` to rejoin",
+                    "{} still contains the cluster's keys and data: run `kontiki reset-server` to \
+                     rejoin, or copy any backups that you need and delete it",
                     dir.display()
                 );
             }

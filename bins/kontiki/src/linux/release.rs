@@ -11,7 +11,7 @@ use host::upgrade::signature;
 /// minisign format.
 #[derive(Subcommand)]
 pub enum Release {
-    /// Create a key pair, and print the public key for `kontiki install --upgrade-key`
+    /// Create a key pair, and print the public key for `kontiki install --upgrade-key KEY`
     Keygen {
         /// Where to write the secret key; the public key is written to FILE.pub
         file: PathBuf,

@@ -22,6 +22,10 @@ const COMMON_FLAGS: [&str; 12] = [
     "backup-location", "backup-s3-endpoint", "backup-s3-region", "backup-s3-credentials-file",
 ];
 
+/// What to do about the machines that a recovery leaves behind.
+const LOST_NODES: &str = "If a node is permanently lost, restore its local volumes with `kontiki volume restore \
+    --node NAME`, and then delete it and its pods with `kubectl delete node NAME`.";
+
 /// Restore a cluster from a backup on an empty machine, or from a surviving server after quorum loss.
 ///
 /// The machine is installed as the cluster's only server, with the backup's configuration and the specified
@@ -77,7 +81,7 @@ impl Restore {
             println!("\nLocal volumes wait for their backups in {location}. If those have moved, run:");
             println!("  sudo kontiki install --backup-location LOCATION");
         }
-        println!("\nRemove lost nodes, such as those of the old servers, with `kubectl delete node NAME`.");
+        println!("\n{LOST_NODES}");
         Ok(())
     }
 
@@ -98,10 +102,7 @@ impl Restore {
         };
         restore::from_survivor(&config.data_dir(Role::Server), true, self.force, &report_progress)?;
         self.start(&config)?;
-        println!(
-            "\nRemove the nodes of the lost servers with `kubectl delete node NAME`. Rejoin old \
-             servers one at a time with `kontiki reset-server`."
-        );
+        println!("\nRejoin old servers one at a time with `kontiki reset-server`.\n{LOST_NODES}");
         Ok(())
     }
 

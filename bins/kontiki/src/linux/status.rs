@@ -104,9 +104,10 @@ fn summary(status: &status::Status) {
         println!("Nodes:        {} of {first}{} ready{names}", nodes.len() - down.len(), nodes.len());
         for node in nodes.iter().filter(|node| !node.pressures.is_empty()) {
             println!(
-                "Pressure:     {} has {}, and is evicting pods",
+                "Pressure:     {} has {}, and may evict pods; by default, this clears {} minutes after its cause",
                 node.name,
-                node.pressures.join(" and ")
+                node.pressures.join(" and "),
+                status::PRESSURE_TRANSITION.as_secs() / 60
             );
         }
         for node in nodes.iter().filter(|node| !node.missing_volumes.is_empty()) {

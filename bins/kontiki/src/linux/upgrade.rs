@@ -99,8 +99,8 @@ fn conclude(status: &Progress, is_rollback: bool) -> anyhow::Result<()> {
         Phase::RolledBack => bail!("the upgrade was rolled back: {}", status.reason),
         Phase::Finalized => println!("The upgrade is finalized."),
         _ => println!(
-            "The cluster is upgraded. Finish with `kontiki upgrade --finalize`, or revert with \
-             `--rollback`."
+            "The cluster is upgraded. `kontiki upgrade --rollback` reverts it. Once it works, run \
+             `kontiki upgrade --finalize`, after which there is no rollback."
         ),
     }
     Ok(())

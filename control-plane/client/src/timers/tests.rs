@@ -4,7 +4,6 @@ use std::{fs, time::Duration};
 
 use super::bounds;
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/high-availability.md");
 const HEADER: &str = "| Failure | Response | Typical | Limit |\n|---|---|---|---|\n";
 
 /// The failure, the response, the measured time in seconds, and the bound.
@@ -75,11 +74,12 @@ fn table() -> String {
 
 #[test]
 fn the_book_states_the_current_bounds() {
-    let page = fs::read_to_string(PAGE).unwrap();
+    let path = std::env::var("CARGO_MANIFEST_DIR").unwrap() + "/../../docs/high-availability.md";
+    let page = fs::read_to_string(&path).unwrap();
     let start = page.find(HEADER).unwrap();
     let stated = &page[start..=start + page[start..].find("\n\n").unwrap()];
     if std::env::var_os("UPDATE_BOOK").is_some() {
-        return fs::write(PAGE, page.replace(stated, &table())).unwrap();
+        return fs::write(path, page.replace(stated, &table())).unwrap();
     }
     assert_eq!(stated, table(), "the table is stale: run this test with UPDATE_BOOK=1");
 }

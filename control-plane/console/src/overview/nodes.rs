@@ -69,7 +69,10 @@ pub(super) fn problem(node: &Object, disk: Gauge) -> Option<Problem> {
     let found = conditions.into_iter().find_map(|(kind, status, reason, verb)| {
         let condition = node.condition(kind, status)?;
         let problem = Problem::of(object.clone(), Severity::Critical, reason, format!("{object} {verb}."));
-        Some(problem.because(text(&condition["message"])).since(time(&condition["lastTransitionTime"])))
+        let wait =
+            if kind == "Ready" { "" } else { "; by default, this clears five minutes after its cause" };
+        let cause = format!("{}{wait}", text(&condition["message"]));
+        Some(problem.because(&cause).since(time(&condition["lastTransitionTime"])))
     });
     found.or_else(|| disk_usage_problem(object, disk))
 }

@@ -103,7 +103,8 @@ impl Owners {
         requested.iter().find_map(|address| {
             if !is_trusted && (address.is_loopback() || self.servers.contains(address)) {
                 return Some(format!(
-                    "{address} is an address of a server: allow that with `kubectl label node {name} {CONTROL_PLANE}=`"
+                    "{address} is an address of a server: correct the node's address. Only if the node runs on that \
+                     server, trust it with `kubectl label node {name} {CONTROL_PLANE}=`"
                 ));
             }
             if known.contains(address) {

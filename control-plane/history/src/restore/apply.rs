@@ -281,7 +281,8 @@ impl<'a> Writer<'a> {
             Reserved::Recreated { .. } => {
                 self.shortfall = Some(format!(
                     "its data is probably NOT restored: volume {name} was deleted more than a day ago. If \
-                     its pods report FailedMount, restore a backup of the volume or delete the claim"
+                     its pods report FailedMount, run `kontiki volume restore {name}`, or delete the claim to \
+                     start with an empty volume"
                 ));
             }
             Reserved::Lost => {

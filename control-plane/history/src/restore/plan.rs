@@ -210,7 +210,7 @@ fn decide<'a>(
             }) {
                 task.refuse(&format!(
                     "a new claim has the same name: to recover volume {volume}, stop its pods, delete \
-                     the claim and undelete it from this restore point"
+                     the claim, which discards its new data, and undelete it from this restore point"
                 ));
                 return Some(task);
             }

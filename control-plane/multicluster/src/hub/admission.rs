@@ -27,7 +27,8 @@ pub(super) fn check(request: &Request, others: &[Cluster], hub: &[IpAddr]) -> Re
     }
     if others.iter().any(|other| other.name == *name) {
         return Err(format!(
-            "member {name} already exists: choose another --name, or run `kontiki clusterset remove {name}` at the hub"
+            "member {name} already exists: choose another --name. Only if this cluster replaces that member, \
+             remove it with `kontiki clusterset remove {name}` at the hub"
         ));
     }
     if others.len() >= MEMBERS_MAX {

@@ -168,7 +168,7 @@ impl Controller {
             None => Decision::Admit,
             Some(former) if label(&former, MEMBER_LABEL) == Some(&request.name) => Decision::Wait,
             Some(_) => Decision::Refuse(format!(
-                "the hub has a namespace {namespace}: delete it, or choose another --name"
+                "the hub has a namespace {namespace}: choose another --name, or delete that namespace and its contents"
             )),
         })
     }
@@ -178,7 +178,9 @@ impl Controller {
     async fn decide_return(&self, id: &str, request: &Request, member: &str) -> Result<Decision, Error> {
         let refuse = |why: &str| Ok(Decision::Refuse(why.to_owned()));
         if member.is_empty() {
-            return refuse("already in a set: use `kontiki clusterset token --member`, or leave it first");
+            return refuse(
+                "already in a set: use `kontiki clusterset token --member NAME`, or leave it first",
+            );
         }
         let profile = self.client.namespaced::<ClusterProfile>(NAMESPACE).get_opt(member).await?;
         let has_same_cidrs = profile.as_ref().and_then(Cluster::of).is_some_and(|known| {

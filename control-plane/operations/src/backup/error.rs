@@ -68,7 +68,7 @@ pub enum Error {
     /// An old backup was not pruned because its revision (first field) exceeds the store's (second field).
     #[error(
         "it has revision {0} and the store only {1}, so the store has lost data: restore this backup, \
-         or delete it manually"
+         or delete it manually to give up that data"
     )]
     AheadOfStore(i64, i64),
     /// The location is a URL with a scheme other than `s3`.
@@ -101,8 +101,8 @@ pub enum Error {
     Encryption(#[from] registry::encryption::Error),
     /// Not enough disk space. Contains the directory, and the free and required space in MiB.
     #[error(
-        "{0} has {1} MiB free, but a backup needs {2} MiB including headroom: free up space, or set \
-         --backup-location"
+        "{0} has {1} MiB free, but a backup needs {2} MiB including headroom: free up space or, on installed \
+         servers, run `kontiki config set backup-location=LOCATION`"
     )]
     NoSpace(PathBuf, u64, u64),
     /// The file is not a backup archive.
@@ -113,7 +113,9 @@ pub enum Error {
     Read(io::Error),
     /// A restore would overwrite existing data. Contains the existing path and the data directory.
     #[error(
-        "{0} exists, and a restore overwrites nothing. To replace this server, run `systemctl stop kontiki` and move {1} away"
+        "{0} exists, and a restore overwrites nothing. A cluster that still works needs no restore: see \
+         `kontiki status`. To replace this server's data with the older backup, run `systemctl stop kontiki` and \
+         move {1} away. Keep that directory: it may hold the backups and their key"
     )]
     NotEmpty(PathBuf, PathBuf),
     /// Another process has locked this path.

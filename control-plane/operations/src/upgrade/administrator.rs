@@ -49,7 +49,9 @@ pub enum Error {
     Deleted,
     #[error("--skip: there is no {0}")]
     UnknownNode(Machine),
-    #[error("{0} is down: start it, or remove it with `kontiki leave --server-name`")]
+    #[error(
+        "{0} is down: start it. If it is permanently lost, remove it with `kontiki leave --server-name NAME`"
+    )]
     ServerDown(Machine),
     #[error("{0} is not ready: repair it, or exclude it with --skip")]
     NodeNotReady(Machine),

@@ -19,10 +19,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often an unchanged status is written, to show that the checks still run.
 const HEARTBEAT_S: i64 = BackupLocation::CHECK_AGE_MAX_S / 3;
 const DAMAGED: &str = "some of the backup's data is missing or corrupt; create a new backup";
-const NOT_CONFIGURED: &str =
-    "no backup location is configured, so backups are lost with the server's disk; set --backup-location";
-const NOT_REMOTE: &str =
-    "the backup location is on a server's own disk; set --backup-location to an S3 bucket or a network share";
+const NOT_CONFIGURED: &str = "no backup location is configured, so backups are lost with the server's disk; on installed servers, run \
+     `kontiki config set backup-location=LOCATION`";
+const NOT_REMOTE: &str = "the backup location is on a server's own disk; on installed servers, run \
+     `kontiki config set backup-location=LOCATION` with an S3 bucket or a network share";
 
 pub(super) fn is_reachable(shared: &Shared) -> bool {
     let location = shared.locations.by_name(BackupLocation::NAME);

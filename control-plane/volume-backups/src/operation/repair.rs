@@ -149,8 +149,8 @@ async fn adopt_catalog(shared: &Arc<Shared>, current: &PersistentVolume) -> Resu
     if has_switched && shared.nodes.by_name(&catalog.node).is_none() {
         let node = &catalog.node;
         let message = format!(
-            "The volume is on node {node}, which the restored cluster does not know. Join that machine again, \
-             or if it is lost, run `kontiki volume restore --node {node}`"
+            "The volume is on node {node}, which the restored cluster does not know. Join that machine again. \
+             If it is lost, run `kontiki volume restore --node {node}`, which loses the writes since the last backup"
         );
         shared.event(current, EventType::Warning, "VolumeNodeUnknown", message);
     }

@@ -7,6 +7,10 @@ use crate::{
     service::{self, BINARY, Unhealthy},
 };
 
+/// The last resort of several errors.
+const UNINSTALL: &str =
+    "first run `kontiki uninstall`, which removes this machine from its cluster and deletes its data";
+
 /// An error from installing or uninstalling Kontiki on a machine.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
@@ -46,7 +50,7 @@ pub enum Error {
     #[error("{file} also sets `{key}` and takes precedence: change it there")]
     Overridden { key: String, file: PathBuf },
     #[error(
-        "this machine is the first server of a cluster: to rejoin it, run `kontiki reset-server`; to join another, run `kontiki uninstall` first"
+        "this machine is the first server of a cluster: to rejoin it, run `kontiki reset-server`. To join another, {UNINSTALL}"
     )]
     FirstServer,
     #[error(
@@ -61,8 +65,8 @@ pub enum Error {
     #[error("--{given} needs --{missing}; `kontiki token create` on a server prints the whole command")]
     MissingFlag { given: &'static str, missing: &'static str },
     #[error(
-        "this machine belongs to a cluster whose CA does not match the token; to join a different \
-         cluster, run `kontiki uninstall` first"
+        "this machine belongs to a cluster whose CA does not match the token: check --token. To \
+         join a different cluster, {UNINSTALL}"
     )]
     OtherCluster,
     #[error(
@@ -70,15 +74,17 @@ pub enum Error {
      to replace it"
     )]
     OtherBinary,
-    #[error("this machine is a server: add --server, or run `kontiki uninstall` first")]
+    #[error("this machine is a server: add --server. To make it only a node, {UNINSTALL}")]
     IsServer,
-    #[error("this machine is a node: run `kontiki leave --node-only` before using --no-node")]
+    #[error(
+        "this machine is a node: omit --no-node. To remove the node and stop its pods, first run `kontiki leave --node-only`"
+    )]
     IsNode,
     #[error("this machine is a node in a cluster: specify one of its servers with --join")]
     NodeWithoutServer,
     #[error("the {0} has its data in {1}, which would be left behind")]
     DataDirChanged(Role, PathBuf),
-    #[error("this machine is known as {name}: to rename it, run `kontiki uninstall` first")]
+    #[error("this machine is known as {name}: omit --name. To rename it, {UNINSTALL}")]
     Renamed { name: String },
     #[error(transparent)]
     DataDir(#[from] crate::data_dir::Error),

@@ -37,14 +37,17 @@ pub enum Refusal {
     )]
     NoSystemd,
     #[error(
-        "this node holds local persistent volumes, of which there is no other copy:\n  {}\nTo delete them, add --delete-volumes. To keep \
-         them and rejoin a server to its cluster, run `kontiki reset-server` instead",
+        "this node holds local persistent volumes, which may have no other copy:\n  {}\nMove them to another node with \
+         `kontiki volume move --node NAME` on a server. To keep them and rejoin a server to its cluster, run \
+         `kontiki reset-server` instead. To erase them permanently, add --delete-volumes",
         .0.iter().map(|path| path.to_string_lossy()).collect::<Vec<_>>().join("\n  ")
     )]
     Volumes(Vec<PathBuf>),
-    #[error("no server can be reached. To remove this machine anyway, add --force")]
+    #[error(
+        "no server can be reached: start them, or check the network. To stop this machine's pods and delete its data anyway, add --force"
+    )]
     NoServer,
-    #[error("{}\nIf the cluster is gone, add --force.", chain(.0))]
+    #[error("{}\nTry again when the cluster is available. If it is gone, add --force to delete this machine's data anyway.", chain(.0))]
     NodeCannotLeave(Box<operations::join::Error>),
     #[error(
         "this is the last server: all cluster data would be lost, including the backups in its data \
@@ -58,7 +61,7 @@ pub enum Refusal {
     LastBackups(PathBuf),
     #[error(
         "only {reachable} of the {others} other servers can be reached, so the cluster has no \
-         majority. Start them, or recover without them using `kontiki restore --from-survivor`. To \
+         majority. Start them. If they are permanently lost, run `kontiki restore --from-survivor`. To \
          delete this server's data and backups, which may be the last copy, add --force"
     )]
     MajorityLost { others: usize, reachable: usize },
@@ -198,7 +201,9 @@ fn abandonment_advice(server_dir: &Path, name: &str) -> String {
     if identity::is_from_another_machine(server_dir) {
         format!("the server {name} was not removed from the cluster: it belongs to another machine")
     } else {
-        format!("if the cluster is still in use, run on another server: kontiki leave --server-name {name}")
+        format!(
+            "if the cluster is still in use, remove this member on another server: kontiki leave --server-name {name}"
+        )
     }
 }
 

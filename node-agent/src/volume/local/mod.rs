@@ -37,8 +37,9 @@ pub use self::directory::{Directory, Entry, State};
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
     #[error(
-        "the data of volume {name} is missing: it was created on {machine}, but is not at {path}. Mount its disk or copy the data \
-         there. To start with an empty volume instead: kubectl annotate pv {name} {}-",
+        "the data of volume {name} is missing: it was created on {machine}, but is not at {path}. Mount its disk, or restore \
+         its backup with `kontiki volume restore {name}` on a server. To give up the data and start with an empty volume \
+         instead: kubectl annotate pv {name} {}-",
         CREATED_ON
     )]
     DataMissing { name: String, path: PathBuf, machine: String },
@@ -54,7 +55,9 @@ pub enum Error {
     InUse(String),
     #[error("there is no volume {0:?} on this machine")]
     NotFound(String),
-    #[error("volume {0} is not in the trash; delete its claim and its PersistentVolume first")]
+    #[error(
+        "volume {0} is not in the trash, and may be in use; to discard its data, delete its claim and its PersistentVolume first"
+    )]
     NotInTrash(String),
     #[error("the data is at {0}, but its claim is unknown; create a PersistentVolume with that local path")]
     NoRecord(PathBuf),

@@ -36,7 +36,7 @@ pub enum Mismatch {
     #[error(
         "{0} comes from another machine. If this machine replaces it, permanently power off the \
          original and run `kontiki adopt`. If this is a clone, run `kontiki uninstall --force`, which \
-         does not affect the original"
+         deletes this machine's data and does not affect the original"
     )]
     OtherMachine(PathBuf),
     /// The machine that wrote the directory seems to be running at this address.

@@ -99,7 +99,8 @@ impl Check {
             return Ok(());
         }
         Err(Error::Input(format!(
-            "prefix {prefix:?} has keys. Delete with 'kontiki store del --prefix {prefix}' first"
+            "prefix {prefix:?} has keys: choose another --prefix. If an interrupted check left them, erase them \
+             with `kontiki store del --prefix {prefix}`"
         )))
     }
 
