@@ -17,7 +17,7 @@ use tracing::warn;
 
 use crate::{Error, Options};
 
-/// Route resync interval. The kernel drops routes when an interface goes down.
+/// Route resync interval, for changes that the pod network does not watch, such as a new route to a node.
 const RESYNC: Duration = Duration::from_secs(30);
 
 /// Maintains routes to the pods on other nodes. Returns only if a CNI plugin is responsible for them.

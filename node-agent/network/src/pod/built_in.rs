@@ -36,7 +36,7 @@ pub struct BuiltIn {
     /// The other nodes, or `None` until they are known. Until then, the kernel state left by the previous
     /// process stays in effect.
     peers: Mutex<Option<Vec<Peer>>>,
-    /// The pod MTU, determined when the network was prepared.
+    /// The MTU for new pods, or `None` until it is known.
     mtu: Mutex<Option<u32>>,
     table: Arc<PodTable>,
     /// Whether the shared nftables table and the routes are up to date. The lock is held while either is
@@ -103,11 +103,6 @@ impl BuiltIn {
         if *prepared || cidrs.is_empty() {
             return Ok(());
         }
-        let mtu = match self.options.mtu {
-            Some(mtu) => Some(mtu),
-            None => underlay::mtu_of(&self.options.node_addresses).await?,
-        };
-        *self.mtu.lock() = mtu;
         self.write_table().await?;
         self.route_all(cidrs).await?;
         *prepared = true;
@@ -131,6 +126,14 @@ impl BuiltIn {
     }
 
     async fn route_all(&self, cidrs: Vec<IpNet>) -> Result<()> {
+        let mtu = match self.options.mtu {
+            Some(mtu) => Some(mtu),
+            None => underlay::mtu_of(&self.options.node_addresses).await?,
+        };
+        // Keep the last known MTU while the node's address is missing.
+        if mtu.is_some() {
+            *self.mtu.lock() = mtu;
+        }
         links::route_all(&self.options, &cidrs, self.options.ipam().all()?).await?;
         routes::refuse_unused(cidrs.clone(), self.options.interface_group()).await?;
         let peers = self.peers.lock().clone();

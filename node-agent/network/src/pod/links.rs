@@ -24,6 +24,8 @@ use crate::{Family, forwarding};
 const POD_INTERFACE: &str = "eth0";
 /// The name prefix of host-side veth interfaces.
 pub const HOST_END_PREFIX: &str = "kv";
+/// The name prefix of pod-side veth interfaces, until they move into their pod.
+pub const POD_END_PREFIX: &str = "kp";
 /// The source address of the node's neighbor solicitations. It is assigned explicitly, because the kernel can
 /// take up to a second to assign a link-local address.
 const LINK_LOCAL: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1)), 64);
@@ -38,7 +40,7 @@ fn host_end(id: &str) -> String {
 
 /// Returns the temporary name of the pod-side veth, used until it moves into the pod.
 fn pod_end(id: &str) -> String {
-    format!("kp{}", id.chars().filter(char::is_ascii_alphanumeric).take(12).collect::<String>())
+    format!("{POD_END_PREFIX}{}", id.chars().filter(char::is_ascii_alphanumeric).take(12).collect::<String>())
 }
 
 /// Derives a stable, locally administered MAC address from a name.

@@ -4,9 +4,11 @@
 //! network is not constructed, so Kontiki sets no routes and masquerades no pod traffic.
 //!
 //! [`PodNetwork::attach`] and [`PodNetwork::detach`] can be retried after any failure. Addresses are reserved
-//! on disk before use. [`PodNetwork::maintain`] restores rules and routes that other programs delete.
+//! on disk before use. [`PodNetwork::maintain`] restores the rules, routes, tunnels and forwarding
+//! that other programs delete or disable.
 
 mod built_in;
+pub(crate) mod changes;
 pub mod cni;
 mod error;
 pub(crate) mod ipam;
@@ -37,6 +39,7 @@ pub use vxlan::PORT as VXLAN_PORT;
 pub use wireguard::{PORT as WIREGUARD_PORT, WireGuard};
 
 use crate::{Outages, conntrack, nftables::removal, outages::restore};
+use changes::Changes;
 use table::PodTable;
 
 /// The result of attaching a pod to the network.
@@ -124,10 +127,10 @@ impl PodNetwork {
         };
         let routes = async {
             let Some(built_in) = &self.built_in else { return };
-            match routes::subscribe() {
-                Ok(notifications) => loop {
-                    routes::deleted(&notifications).await;
-                    // Report the routes as missing only if restoring them fails. A deletion is often
+            match Changes::subscribe(&self.options.node_addresses) {
+                Ok(changes) => loop {
+                    changes.next().await;
+                    // Report the routes as missing only if restoring them fails. A change is often
                     // harmless: this node deletes routes itself when another node leaves.
                     restore("routes to pods", outages, || built_in.restore_routes()).await;
                 },

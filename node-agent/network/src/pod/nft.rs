@@ -114,13 +114,21 @@ pub fn tunnel_rules(options: &Options, peers: &[Peer]) -> String {
         format!("tunnel-input {wrapped} iifgroup {group} drop"),
         format!("tunnel-forward {wrapped} iifgroup {group} drop"),
         format!("tunnel-forward {wrapped} ct status dnat drop"),
-        // Pods use the MTU of the node's link, so clamp the TCP MSS to fit the tunnel.
-        format!("tunnel-forward oifname {devices} tcp flags syn tcp option maxseg size set rt mtu"),
         // Masquerade host traffic, because replies to the node's own address would not return through the
         // tunnel.
         format!("tunnel-source oifname {devices} fib saddr type local masquerade"),
     ] {
         nft.rule(&rule);
+    }
+    // Pods keep the MTU that the node's link had when they started, so clamp the TCP MSS to fit a tunnel or a
+    // lower MTU. A link drops larger frames that it receives without telling the sender.
+    for traffic in [
+        format!("oifname {devices}"),
+        format!("iifgroup {group}"),
+        format!("oifgroup {group}"),
+        "ct status dnat".to_owned(),
+    ] {
+        nft.rule(&format!("tunnel-forward tcp flags syn {traffic} tcp option maxseg size set rt mtu"));
     }
     nft.text
 }

@@ -14,13 +14,12 @@ use super::error::{Error, Result};
 use super::peers::{self, Encapsulation, Peer, Route};
 use super::{links, thread, underlay, vxlan, wireguard};
 use crate::Family;
-use crate::netlink::Subscription;
 
 /// The protocol number of routes to other nodes; see `/etc/iproute2/rt_protos`. Numbers from 128 are
 /// available to applications.
-const PROTOCOL: u8 = 177;
+pub(super) const PROTOCOL: u8 = 177;
 /// The protocol number of routes to local pods.
-const LOCAL_PROTOCOL: u8 = 178;
+pub(super) const LOCAL_PROTOCOL: u8 = 178;
 /// The protocol number of routes into the tunnel to other clusters.
 #[cfg(feature = "proxy")]
 const CLUSTERS_PROTOCOL: u8 = 179;
@@ -31,32 +30,6 @@ const CLOSED_PROTOCOL: u8 = 180;
 /// the routes into the tunnel take precedence.
 #[cfg(feature = "proxy")]
 const CLOSED_METRIC: u32 = 4096;
-/// The bits of the multicast groups `RTNLGRP_IPV4_ROUTE` and `RTNLGRP_IPV6_ROUTE`.
-const GROUPS: u32 = 0x440;
-/// The notification `RTM_DELROUTE`.
-const DELETED: u16 = 25;
-
-/// Subscribes to route changes.
-pub fn subscribe() -> std::io::Result<Subscription> {
-    Subscription::open(None, GROUPS)
-}
-
-/// Waits until a process deletes one of our routes. Ignores routes that the kernel removes with their
-/// interface.
-pub async fn deleted(notifications: &Subscription) {
-    loop {
-        notifications.readable().await;
-        let mut is_deleted = false;
-        let is_complete = notifications.drain(|message| {
-            // The sixth byte of a route is its protocol.
-            let is_ours = matches!(message.body.get(5), Some(&(PROTOCOL | LOCAL_PROTOCOL)));
-            is_deleted |= message.kind == DELETED && message.sender != 0 && is_ours;
-        });
-        if is_deleted || !is_complete {
-            return;
-        }
-    }
-}
 
 /// Routes `address` to the veth with this index.
 pub async fn add_to_pod(handle: &Handle, address: IpAddr, index: u32) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Tests that pods cannot spoof each other, and that deleted rules and routes are restored.
 
 use super::*;
-use crate::{Outages, nftables::Table};
+use crate::{Outages, nftables::Table, pod::changes::Changes};
 
 #[test]
 fn a_pod_sends_only_with_its_own_addresses() {
@@ -52,7 +52,9 @@ fn externally_deleted_rules_and_routes_are_restored() {
         ["iif oif missing", "dport 99", "192.168.1.2", "10.96.0.5 . udp . 53 : goto", "table ip6 test"]
             .iter()
             .all(|part| rules.contains(part))
-            && ["10.244.1.2 dev kvpod", "10.244.2.0/24 via"].iter().all(|part| routes.contains(part))
+            && ["10.244.1.2 dev kvpod", "10.244.2.0/24 via 192.168.1.2 dev eth0", "10.244.3.0/24 via"]
+                .iter()
+                .all(|part| routes.contains(part))
     };
     let (stop, outages) = (CancellationToken::new(), Outages::default());
     std::thread::scope(|scope| {
@@ -70,12 +72,50 @@ fn externally_deleted_rules_and_routes_are_restored() {
             nft(&one.namespace, command);
             wait_for(command, is_whole);
         }
-        for command in ["route del 10.244.1.2", "route del 10.244.2.0/24"] {
-            ip(&one.namespace, command);
-            wait_for(command, is_whole);
+        for commands in [
+            "route del 10.244.1.2",
+            "route del 10.244.2.0/24",
+            "link delete kontiki-vxlan4",
+            "link set kontiki-vxlan4 down",
+            "address del 192.168.1.1/24 dev eth0; address add 192.168.1.1/24 dev eth0",
+            "link set eth0 down; link set eth0 up",
+        ] {
+            commands.split("; ").for_each(|command| _ = ip(&one.namespace, command));
+            wait_for(commands, is_whole);
         }
+        inside(&one.namespace, || crate::forwarding::set("ipv4/ip_forward", "0")).unwrap();
+        let forwarding = || std::fs::read_to_string("/proc/sys/net/ipv4/ip_forward").unwrap();
+        inside(&one.namespace, || wait_for("forwarding", || forwarding() == "1\n"));
         wait_for("health", || outages.describe().is_none());
     });
+}
+
+#[test]
+fn starting_a_pod_and_restoring_an_intact_network_are_not_changes() {
+    let Some((_router, [one, _two, _three])) = cluster("kontiki-quiet") else { return };
+    // The kernel reports for a while that the new interfaces are up.
+    wait_for("a round without changes", || {
+        let changes = inside(&one.namespace, || Changes::subscribe(&one.peer.addresses)).unwrap();
+        let _pod = attach(&one.namespace, &one.network, "new");
+        inside(&one.namespace, || block_on(one.network.prepare())).unwrap();
+        block_on(async { tokio::time::timeout(READ_TIMEOUT, changes.next()).await.is_err() })
+    });
+}
+
+#[test]
+fn tcp_segments_fit_a_link_whose_mtu_was_lowered() {
+    let Some((_router, [one, two, _three])) = cluster("kontiki-mtu") else { return };
+    ip(&one.namespace, "link set eth0 mtu 1300");
+    for (from, to) in [(&one, &two), (&two, &one)] {
+        let listener = inside(&to.pod, || TcpListener::bind((to.pod_address(Family::V4), 0))).unwrap();
+        let address = listener.local_addr().unwrap();
+        let _client = inside(&from.pod, || TcpStream::connect_timeout(&address, DEADLINE)).unwrap();
+        // The other node's pod cannot discover the MTU by itself.
+        let sockets = inside(&two.pod, || Command::new("ss").args(["-tin", "state", "established"]).output());
+        let sockets = String::from_utf8(sockets.unwrap().stdout).unwrap();
+        let mss = sockets.split_whitespace().find_map(|word| word.strip_prefix("mss:")?.parse::<u32>().ok());
+        assert!(mss.is_some_and(|bytes| bytes <= 1260), "{sockets}");
+    }
 }
 
 #[test]
