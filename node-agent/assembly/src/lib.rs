@@ -14,6 +14,7 @@ mod log_pipeline;
 mod metrics;
 mod options;
 mod peers;
+mod reachability;
 mod registration;
 mod remote_nodes;
 mod resolver;

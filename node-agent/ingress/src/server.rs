@@ -94,7 +94,7 @@ impl Server {
         Self { on_ports: handler, ..self }
     }
 
-    /// Sets the reachability updates used to avoid unreachable endpoints in other clusters.
+    /// Sets the reachability updates used to avoid unreachable endpoints.
     #[must_use]
     pub fn with_reachability(self, reachability: watch::Receiver<Reachability>) -> Self {
         Self { reachability, ..self }

@@ -1,4 +1,4 @@
-//! Filters unreachable endpoints of other clusters out of EndpointSlices. Performs no I/O.
+//! Filters unreachable endpoints out of EndpointSlices. Performs no I/O.
 
 use std::{collections::BTreeSet, sync::Arc};
 

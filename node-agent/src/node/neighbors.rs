@@ -1,9 +1,15 @@
 //! Probes neighbors, the other nodes that the control plane assigns to this one, so that a dead node is
 //! removed from Service endpoints within seconds.
 //!
-//! This module only reports reachability. The node lifecycle controller acts on the reports.
+//! This module only reports reachability. The node lifecycle controller and this node's proxies act on the
+//! reports.
 
-use std::{collections::BTreeMap, io::ErrorKind, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::ErrorKind,
+    sync::Arc,
+    time::Duration,
+};
 
 use async_trait::async_trait;
 pub use client::neighbors::Neighbor;
@@ -25,6 +31,9 @@ pub trait Prober: Send + Sync {
 
     /// Called once when a neighbor becomes unreachable, before it is reported.
     fn lost(&self, _neighbor: &Neighbor) {}
+
+    /// Called after each round of probes with the names of the neighbors that have stopped responding.
+    fn report(&self, _unreachable: &[&str]) {}
 }
 
 /// Probes another node by opening a TCP connection to its agent.
@@ -32,6 +41,8 @@ pub struct TcpProber {
     /// The agent's API connection. When a neighbor becomes unreachable, the connection fails over from any
     /// API server on that machine, so that the report can still be delivered.
     pub connection: Arc<Remote>,
+    /// Publishes the names of the neighbors that have stopped responding.
+    pub unreachable: watch::Sender<BTreeSet<String>>,
 }
 
 #[async_trait]
@@ -48,6 +59,13 @@ impl Prober for TcpProber {
 
     fn lost(&self, neighbor: &Neighbor) {
         self.connection.avoid(neighbor.address.ip());
+    }
+
+    fn report(&self, unreachable: &[&str]) {
+        let names: BTreeSet<String> = unreachable.iter().map(|name| (*name).to_owned()).collect();
+        if *self.unreachable.borrow() != names {
+            self.unreachable.send_replace(names);
+        }
     }
 }
 
@@ -77,7 +95,9 @@ pub(super) async fn run(
         }
         known = join_all(checks).await.into_iter().collect();
         let lost = known.iter().filter(|(_, reach)| **reach == Reachability::Lost);
-        let lost = lost.map(|(neighbor, _)| neighbor.name.as_str()).collect::<Vec<_>>().join(",");
+        let lost: Vec<&str> = lost.map(|(neighbor, _)| neighbor.name.as_str()).collect();
+        prober.report(&lost);
+        let lost = lost.join(",");
         if *report.borrow() != lost {
             info!(unreachable = lost, "the set of unreachable neighbors has changed");
             report.send_replace(lost);
@@ -170,7 +190,8 @@ mod tests {
     async fn a_machine_whose_agent_does_not_listen_is_reached() {
         let address = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let remote = Remote::connect_with(&[format!("http://{address}")], |endpoint| endpoint.connect_lazy());
-        let prober = TcpProber { connection: Arc::new(remote.unwrap()) };
+        let prober =
+            TcpProber { connection: Arc::new(remote.unwrap()), unreachable: watch::Sender::default() };
         assert!(prober.reaches(&Neighbor { name: "n2".into(), address }).await);
     }
 }

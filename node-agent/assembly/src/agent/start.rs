@@ -1,9 +1,9 @@
 //! Starts the parts of a node. A disabled part removes what an earlier agent left of it in the kernel.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
 use api::objects::Objects;
-use client::{Client, Informers, Supervisor, events::Recorder, grpc::Remote};
+use client::{Client, Informers, Supervisor, events::Recorder, grpc::Remote, remote_nodes::Reachability};
 use futures::{FutureExt as _, TryFutureExt as _};
 use network::{
     dns_redirect::DnsRedirect,
@@ -19,12 +19,13 @@ use operations::{
     settings::{Component, ranges},
 };
 use tasks::TaskSet;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::{
-    Error, Options, dns_process, ingress_proxy, metrics, peers, remote_nodes::RemoteNodes, resolver, tunnel,
-    volumes,
+    Error, Options, dns_process, ingress_proxy, metrics, peers, reachability, remote_nodes::RemoteNodes,
+    resolver, tunnel, volumes,
 };
 
 /// Interval between host firewall checks. The check repeats because Docker, which adds firewall rules, may
@@ -56,6 +57,7 @@ struct Parts {
     own_address: Option<OwnAddress>,
     dns_feed: Option<dns::Feed>,
     remote_nodes: Arc<RemoteNodes>,
+    unreachable_neighbors: watch::Sender<BTreeSet<String>>,
     policies: Option<policy::Handle>,
     ingress_metrics: WriteMetrics,
 }
@@ -80,11 +82,13 @@ pub(super) async fn start(options: &Options, tasks: &TaskSet<Error>) -> Result<n
     let own_address = node.monitor_address()?;
     let dns_feed = node.start_dns().await?;
     let remote_nodes = node.connect_other_clusters();
-    let proxy_recorder = node.start_service_proxy(&remote_nodes).await?;
+    let unreachable_neighbors = watch::Sender::default();
+    let reachability = node.track_reachability(&remote_nodes, unreachable_neighbors.subscribe());
+    let proxy_recorder = node.start_service_proxy(&reachability).await?;
     node.tasks.spawn_endless("the firewall check", warn_of_firewalls(options.firewall()));
     node.start_load_balancers(proxy_recorder);
     let policies = node.enforce_policies().await?;
-    let ingress_metrics = node.start_ingress(&remote_nodes, policies.clone()).await?;
+    let ingress_metrics = node.start_ingress(reachability, policies.clone()).await?;
     node.publish_network_settings(public_key);
     if let ContainerRuntime::BuiltIn { network, .. } = &runtime {
         node.maintain_routes(network.clone());
@@ -95,6 +99,7 @@ pub(super) async fn start(options: &Options, tasks: &TaskSet<Error>) -> Result<n
         own_address,
         dns_feed,
         remote_nodes,
+        unreachable_neighbors,
         policies,
         ingress_metrics,
     })?;
@@ -168,8 +173,28 @@ impl Wiring<'_> {
         remote_nodes
     }
 
+    fn track_reachability(
+        &self,
+        remote_nodes: &RemoteNodes,
+        neighbors: watch::Receiver<BTreeSet<String>>,
+    ) -> watch::Receiver<Reachability> {
+        let (remote, informers) = (remote_nodes.reachability(), self.informers.clone());
+        // A CNI plugin may give a pod an address from another node's pod CIDR.
+        if !self.options.has_built_in_network() {
+            return remote;
+        }
+        let (combined, receiver) = watch::channel(remote.borrow().clone());
+        self.tasks.spawn_endless("reachability", async move {
+            reachability::combine(remote, neighbors, &informers, &combined).await;
+        });
+        receiver
+    }
+
     /// Returns the event recorder of the service proxy, unless the proxy is disabled.
-    async fn start_service_proxy(&self, remote_nodes: &RemoteNodes) -> Result<Option<Recorder>, Error> {
+    async fn start_service_proxy(
+        &self,
+        reachability: &watch::Receiver<Reachability>,
+    ) -> Result<Option<Recorder>, Error> {
         let Self { options, tasks, informers, health, .. } = self;
         if !self.is_enabled(Component::ServiceProxy) {
             for proxy in options.proxies() {
@@ -183,7 +208,7 @@ impl Wiring<'_> {
         // This task exits when the last recorder is dropped, which happens only at shutdown.
         tasks.spawn_essential_infallible("the service proxy event recorder", events.run(self.stop()));
         for proxy in options.proxies() {
-            let proxy = proxy.with_recorder(recorder.clone()).with_reachability(remote_nodes.reachability());
+            let proxy = proxy.with_recorder(recorder.clone()).with_reachability(reachability.clone());
             let running = proxy.reporting_to(health.clone()).run(informers.clone(), self.stop());
             tasks.spawn_essential_infallible("the service proxy", running);
         }
@@ -220,7 +245,7 @@ impl Wiring<'_> {
 
     async fn start_ingress(
         &self,
-        remote_nodes: &RemoteNodes,
+        reachability: watch::Receiver<Reachability>,
         policies: Option<policy::Handle>,
     ) -> Result<WriteMetrics, Error> {
         if !self.is_enabled(Component::Ingress) {
@@ -229,7 +254,7 @@ impl Wiring<'_> {
         }
         let options = ingress_proxy::options(self.options);
         let mut server = ingress::Server::new(options, self.objects.clone(), self.informers.clone())
-            .with_reachability(remote_nodes.reachability());
+            .with_reachability(reachability);
         if let Some(policies) = policies {
             server = server.with_ports_handler(Box::new(move |tcp, udp| policies.set_proxy_ports(tcp, udp)));
         }
@@ -256,8 +281,16 @@ impl Wiring<'_> {
 
     fn start_agent(&self, parts: Parts) -> Result<node_agent::Handle, Error> {
         let Self { options, objects, informers, health, .. } = self;
-        let Parts { runtime, certificates, own_address, dns_feed, remote_nodes, policies, ingress_metrics } =
-            parts;
+        let Parts {
+            runtime,
+            certificates,
+            own_address,
+            dns_feed,
+            remote_nodes,
+            unreachable_neighbors,
+            policies,
+            ingress_metrics,
+        } = parts;
         let (socket, stream_handler) = match runtime {
             ContainerRuntime::BuiltIn { socket, streams, .. } => (socket, Some(streams)),
             ContainerRuntime::External { socket } => (socket, None),
@@ -292,7 +325,10 @@ impl Wiring<'_> {
             remote_nodes.write_metrics(text);
         });
         let agent_options = options.node_agent(socket);
-        let prober = Arc::new(node_agent::TcpProber { connection: self.connection.clone() });
+        let prober = Arc::new(node_agent::TcpProber {
+            connection: self.connection.clone(),
+            unreachable: unreachable_neighbors,
+        });
         #[cfg(feature = "pod-logs")]
         let log_pipeline = crate::log_pipeline::LogPipeline::open(options, &agent_options)?;
         #[cfg(feature = "pod-logs")]

@@ -157,7 +157,7 @@ impl Proxy {
         Self { recorder: Some(recorder), ..self }
     }
 
-    /// Sets the reachability updates used to avoid unreachable endpoints in other clusters.
+    /// Sets the reachability updates used to avoid unreachable endpoints.
     pub fn with_reachability(self, reachability: watch::Receiver<Reachability>) -> Self {
         Self { reachability, ..self }
     }
@@ -382,14 +382,15 @@ impl Proxy {
     }
 
     /// Deletes the conntrack flows to unreachable endpoints. If such an endpoint is still used as a last
-    /// resort, its flows are kept, because they may survive the outage. `avoided` is the reachability at the
-    /// last cleanup.
+    /// resort, or is in this cluster, its flows are kept, because they may survive the outage. `avoided` is
+    /// the reachability at the last cleanup.
     async fn delete_unreachable_flows(
         &self,
         applied: &Desired,
-        now: Reachability,
+        mut now: Reachability,
         avoided: &mut Reachability,
     ) {
+        now.clusters.retain(|cidr| !self.options.cluster_cidr.contains(cidr));
         if now.clusters != avoided.clusters || !avoided.responsive.is_subset(&now.responsive) {
             let (verdict, used) = (now.clone(), applied.hairpin.clone());
             let is_lost = move |endpoint| verdict.is_unreachable(endpoint) && !used.contains(&endpoint);

@@ -246,7 +246,7 @@ impl Planner {
         replace(&mut self.machine, machine)
     }
 
-    /// Updates the reachability of nodes in other clusters.
+    /// Updates the reachability of other nodes.
     pub fn put_reachability(&mut self, reachability: Reachability) {
         self.reachability = reachability;
     }
@@ -385,8 +385,7 @@ impl Planner {
     }
 
     /// Selects the endpoints for new connections: the closest ready endpoints or, if none is ready, the
-    /// terminating endpoints that are still serving. Unreachable endpoints in other clusters are a last
-    /// resort.
+    /// terminating endpoints that are still serving. Unreachable endpoints are a last resort.
     fn backends(&self, service: &ObjectKey, port: &Port, local_only: bool) -> Vec<Backend> {
         let mut usable = self.endpoints(service, port);
         usable.retain(|(endpoint, _)| !local_only || endpoint.local);
