@@ -23,6 +23,7 @@
 #[cfg(feature = "backups")]
 pub mod backup;
 pub mod certificates;
+mod clocks;
 mod cluster_admin;
 pub mod encryption;
 pub mod files;

@@ -4,8 +4,11 @@
 //!
 //! A server is live while it renews its Lease and accepts connections. Connections are probed more often, so
 //! a killed server is removed within two seconds. A server that is frozen or partitioned from the store still
-//! accepts connections, and is removed once its Lease has not changed for ten seconds (invariant C7). No
-//! clocks are compared, and only time during which this server could read the store counts.
+//! accepts connections, and is removed once its Lease has not changed for ten seconds (invariant C7). Only
+//! time during which this server could read the store counts, on its own clock.
+//!
+//! A server whose clock is wrong is removed too, and hands over the store's leadership, and with it the
+//! virtual IP.
 
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -24,7 +27,7 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::{ServerOptions, certificates, identity_lease, join::cluster_info::Settings};
+use crate::{ServerOptions, certificates, clocks::Clocks, identity_lease, join::cluster_info::Settings};
 
 /// Namespace of the server Leases.
 const NAMESPACE: &str = "kube-system";
@@ -59,6 +62,9 @@ pub struct Presence {
     /// The revision of our Lease after the last renewal; 0 if it is unknown.
     revision: u64,
     renewals: Renewals,
+    clocks: Clocks,
+    /// Whether this server's clock disagreed with the majority in the last round.
+    has_wrong_clock: bool,
     /// Whether the server list in `settings` matches the last published one.
     is_published: bool,
 }
@@ -91,6 +97,8 @@ impl Presence {
             identity: identity_lease::Holder::new(&options.name, address),
             revision: 0,
             renewals: Renewals::default(),
+            clocks: Clocks::default(),
+            has_wrong_clock: false,
             is_published: false,
         }
     }
@@ -191,15 +199,51 @@ impl Presence {
                 SERVERS.accept(Arc::new(api::json::trusted::from_slice(&lease.json.bytes()).ok()?))
             })
             .collect();
+        let misdated = self.check_clocks(&leases).await;
         let renewing = self.renewals.observe(&leases).into_iter();
         let others: Vec<SocketAddr> = renewing.filter(|address| *address != self.address).collect();
         let if_listening = |address| if_listening(self.connect, address);
         let mut addresses: Vec<SocketAddr> =
             join_all(others.into_iter().map(if_listening)).await.into_iter().flatten().collect();
         addresses.push(self.address);
+        // A server with a wrong clock is better than none, if this server cannot connect to the others.
+        if addresses.iter().any(|address| !misdated.contains(address)) {
+            addresses.retain(|address| !misdated.contains(address));
+        }
         addresses.sort();
         addresses.dedup();
         Ok(addresses)
+    }
+
+    /// Returns the addresses of the servers with a wrong clock. If this server is one of them and leads the
+    /// store, it hands over to a server with the right time.
+    async fn check_clocks(&mut self, leases: &[Protected<Value>]) -> Vec<SocketAddr> {
+        let renewals = leases.iter().filter_map(|lease| {
+            Some((api::meta::name(lease).to_owned(), lease["spec"]["renewTime"].as_str()?.parse().ok()?))
+        });
+        let verdict = self.clocks.observe(renewals, Instant::now());
+        let is_wrong = verdict.wrong.contains(&lease_name(&self.name));
+        if !std::mem::replace(&mut self.has_wrong_clock, is_wrong) && is_wrong {
+            warn!(
+                "this server's clock disagrees with the other servers; they take over until it is corrected"
+            );
+        }
+        if let Some(raft) = self.member.as_ref().filter(|_| is_wrong).map(store::Handle::raft) {
+            let status = raft.status();
+            let successor = status.members.iter().find(|(id, (member, is_voter))| {
+                *is_voter
+                    && status.responsive.contains(*id)
+                    && verdict.right.contains(&lease_name(&member.name))
+            });
+            if let Some((id, _)) = successor.filter(|_| status.leader == Some(status.id))
+                && let Err(why) = raft.transfer_leadership(*id).await
+            {
+                warn!(%why, "cannot hand over the store's leadership");
+            }
+        }
+        let wrong =
+            leases.iter().filter(|lease| verdict.wrong.iter().any(|name| name == api::meta::name(lease)));
+        wrong.filter_map(address).collect()
     }
 }
 
@@ -264,6 +308,10 @@ pub(crate) fn leases() -> GroupVersionResource {
     GroupVersionResource::new("coordination.k8s.io", "v1", "leases")
 }
 
+fn address(lease: &Protected<Value>) -> Option<SocketAddr> {
+    api::meta::annotation(lease, "kontiki.io/address")?.parse().ok()
+}
+
 fn lease_name(server: &str) -> String {
     format!("kontiki-{server}")
 }
@@ -319,7 +367,7 @@ impl Renewals {
             let rounds =
                 before.get(name).filter(|(last, _)| last == renewed).map_or(0, |(_, rounds)| rounds + 1);
             self.0.insert(name.to_owned(), (renewed.clone(), rounds));
-            let address = api::meta::annotation(lease, "kontiki.io/address")?.parse().ok()?;
+            let address = address(lease)?;
             (rounds < lease["spec"]["leaseDurationSeconds"].as_u64()?.min(LONE_LIFETIME_S)).then_some(address)
         };
         leases.iter().filter_map(address_if_live).collect()
