@@ -92,6 +92,16 @@ mod lifecycle {
     }
 }
 
+mod matrix {
+    use super::*;
+
+    #[test]
+    fn clients_recover_from_every_fault_of_one_machine_and_doctor_names_it() -> anyhow::Result<()> {
+        require!(Root, Kubectl, Program("mmdebstrap"), Program("cc"), Program("mkfs.ext4"), Program("tc"));
+        run(&mut Command::new(source("machines/matrix.sh")))
+    }
+}
+
 mod disaster_recovery {
     use super::*;
 
