@@ -10,7 +10,7 @@ use crate::cargo::{root, target_directory};
 use crate::nextest;
 use crate::summary::Summary;
 use crate::verify::{self, Step};
-use Suite::{Other, Seeded, SeededTests, Tests};
+use Suite::{Other, Seeded, SeededAndTests, SeededTests, Tests};
 
 /// Command-line options of the `nightly` task.
 #[derive(clap::Args)]
@@ -33,6 +33,8 @@ enum Suite {
     SeededTests,
     /// Command lines to run with a fresh seed.
     Seeded(&'static [&'static str]),
+    /// `Seeded`, followed by `Tests`.
+    SeededAndTests(&'static [&'static str], &'static str),
     Other(Step),
 }
 
@@ -54,6 +56,7 @@ const PARTS: &[(&str, &str, Suite)] = &[
     ("lifecycle", "machines", Tests("test(nightly::lifecycle::)")),
     ("disaster-recovery", "machines", Tests("test(nightly::disaster_recovery::)")),
     ("volume-recovery", "machines", Tests("test(nightly::volume_recovery::)")),
+    ("matrix", "machines", SeededAndTests(MATRIX, "test(nightly::matrix::)")),
     ("container", "machines container", Tests("test(nightly::container::)")),
     ("parity", "containerd parity", Tests("test(nightly::parity::)")),
     ("kubelet", "containerd parity", Tests("test(nightly::kubelet::)")),
@@ -76,6 +79,8 @@ const SIMULATIONS: &[&str] = &[
     "kontiki-simulate-cluster --seeds 200",
     "kontiki-simulate-cluster --recovery --seeds 300",
 ];
+
+const MATRIX: &[&str] = &["kontiki-simulate-cluster --matrix"];
 
 const STRESS: &[&str] = &[
     "kontiki-stress faults --runs 50",
@@ -120,6 +125,10 @@ pub fn run_part(at: usize, seed: &str, summary: &mut Summary) -> anyhow::Result<
         Tests(filter) => nextest::run("nightly", &without_earlier(at, filter), &[], summary),
         SeededTests => nextest::run("soak", "all()", &[("KONTIKI_SOAK", seed)], summary),
         Seeded(lines) => run_seeded(lines, seed, summary),
+        SeededAndTests(lines, filter) => {
+            let have_passed = run_seeded(lines, seed, summary)?;
+            Ok(nextest::run("nightly", &without_earlier(at, filter), &[], summary)? && have_passed)
+        }
         Other(step) => step(summary),
     }
 }
@@ -127,7 +136,7 @@ pub fn run_part(at: usize, seed: &str, summary: &mut Summary) -> anyhow::Result<
 /// Removes the tests of the parts before `at` from a filter.
 fn without_earlier(at: usize, filter: &str) -> String {
     PARTS[..at].iter().fold(format!("({filter})"), |filter, (.., suite)| match suite {
-        Tests(earlier) => format!("{filter} - ({earlier})"),
+        Tests(earlier) | SeededAndTests(_, earlier) => format!("{filter} - ({earlier})"),
         SeededTests | Seeded(_) | Other(_) => filter,
     })
 }

@@ -11,6 +11,8 @@ use kontiki::simulation::engine::{Coverage, Failure};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+const DEFAULT_SEEDS: u64 = 128;
+
 /// The outcome of a seed.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
@@ -34,9 +36,9 @@ impl Report {
 /// Simulates clusters, each with its own faults, and checks the invariants.
 #[derive(clap::Parser)]
 pub struct Arguments {
-    /// Number of seeds to run.
-    #[arg(long, default_value_t = 128)]
-    seeds: u64,
+    /// Number of seeds to run. Defaults to 128, or to one for each cell of a matrix.
+    #[arg(long)]
+    seeds: Option<u64>,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
@@ -58,6 +60,14 @@ pub struct Arguments {
 /// Runs seeds of one batch, and prints each [`Report`] as a line of JSON.
 pub type Work<'a> = &'a (dyn Fn(Range<u64>) -> anyhow::Result<()> + Sync);
 
+/// A fixed number of cases, through which consecutive seeds cycle.
+pub trait Cases: Sync {
+    /// The number of cases.
+    fn count(&self) -> u64;
+    /// Formats the results. They are printed instead of the event counters.
+    fn summary(&self, reports: &[Report]) -> String;
+}
+
 /// A simulation that the command line can run.
 pub struct Simulation<'a> {
     /// The command that runs this simulation, shown in replay hints.
@@ -68,6 +78,8 @@ pub struct Simulation<'a> {
     pub batch_seeds: u64,
     /// The entry point of a worker process.
     pub work: Work<'a>,
+    /// Set if the seeds enumerate cases, instead of drawing them at random.
+    pub cases: Option<&'a dyn Cases>,
 }
 
 impl Simulation<'_> {
@@ -78,7 +90,8 @@ impl Simulation<'_> {
         replay: impl FnOnce(u64) -> anyhow::Result<Report>,
     ) -> anyhow::Result<()> {
         let Arguments { seeds, seed, loud, jobs, bug, worker } = arguments;
-        let seeds = seed..seed.saturating_add(seeds);
+        let seeds =
+            seed..seed.saturating_add(seeds.or(self.cases.map(Cases::count)).unwrap_or(DEFAULT_SEEDS));
         match bug {
             _ if worker => (self.work)(seeds),
             _ if loud => {
@@ -94,17 +107,20 @@ impl Simulation<'_> {
     fn all(&self, seeds: Range<u64>, jobs: usize) -> anyhow::Result<()> {
         let (mut failed, mut coverage, count) = (Vec::new(), Coverage::default(), seeds.end - seeds.start);
         let command = [&[self.command.to_owned()][..], self.flags].concat().join(" ");
+        let mut reports = Vec::new();
         self.each(seeds, None, jobs, |report| {
             coverage.merge(&report.coverage);
-            if let Some(failure) = report.failure {
+            if let Some(failure) = &report.failure {
                 println!("seed {0}: {failure}\n  {command} --seed {0} --loud", report.seed);
                 failed.push(report.seed);
             }
+            reports.push(report);
             true
         })?;
         failed.sort_unstable();
         let hours = coverage.of("simulated ms") as f64 / 3_600_000.0;
-        print!("{count} seeds, {hours:.2} simulated hours, {} failed {failed:?}\n{coverage}", failed.len());
+        let summary = self.cases.map_or_else(|| coverage.to_string(), |cases| cases.summary(&reports));
+        print!("{count} seeds, {hours:.2} simulated hours, {} failed {failed:?}\n{summary}", failed.len());
         ensure!(failed.is_empty(), "{} of {count} seeds failed", failed.len());
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Fault injection and repair.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft::disk::Crash;
@@ -9,7 +10,7 @@ use super::HostId;
 use super::cluster::Cluster;
 use super::network::Impairment;
 
-/// The host that a fault affects, resolved at injection time.
+/// The hosts that a fault affects, resolved at injection time.
 #[derive(Clone, Copy, Debug)]
 pub enum FaultTarget {
     /// The server with this index.
@@ -18,6 +19,8 @@ pub enum FaultTarget {
     StoreLeader,
     /// The node with this index.
     Node(usize),
+    /// The server and the node with this index. The link between them is never affected.
+    Machine(usize),
     /// The [`Program`](super::Program) with this index.
     Program(usize),
 }
@@ -35,7 +38,7 @@ pub enum Fault {
     Pause(FaultTarget),
     /// Partitions the host from the servers or from all hosts, in one or both directions.
     Cut(FaultTarget, Reach, Direction),
-    /// The link to one server is cut.
+    /// The link to one server is cut, or to its whole machine if the target is a machine.
     CutLink(FaultTarget, usize, Direction),
     /// Delays all of the host's packets by this many milliseconds.
     Delay(FaultTarget, u64),
@@ -45,6 +48,10 @@ pub enum Fault {
     SlowDisk(FaultTarget, u64),
     /// Raft log writes hang.
     HungDisk(FaultTarget),
+    /// The disk has so little free space that the store refuses writes. The Raft log can still grow.
+    NearlyFullDisk(FaultTarget),
+    /// The disk has no free space at all.
+    FullDisk(FaultTarget),
     /// Shifts the host's wall clock by this many milliseconds until the fault is repaired.
     Clock(FaultTarget, i64),
 }
@@ -85,14 +92,27 @@ impl Fault {
             Self::Lose(target, _) => ("loses packets", target),
             Self::SlowDisk(target, _) => ("has a slow disk", target),
             Self::HungDisk(target) => ("has a hung disk", target),
+            Self::NearlyFullDisk(target) => ("has a nearly full disk", target),
+            Self::FullDisk(target) => ("has a full disk", target),
             Self::Clock(target, _) => ("has a wrong clock", target),
         };
         let host = match target {
             FaultTarget::Server(_) | FaultTarget::StoreLeader => "server",
             FaultTarget::Node(_) => "node",
+            FaultTarget::Machine(_) => "machine",
             FaultTarget::Program(_) => "program",
         };
         format!("fault: a {host} {what}")
+    }
+}
+
+impl FaultTarget {
+    /// Splits the target into targets of one host each.
+    fn parts(self) -> Vec<Self> {
+        match self {
+            Self::Machine(index) => vec![Self::Server(index), Self::Node(index)],
+            Self::Server(_) | Self::StoreLeader | Self::Node(_) | Self::Program(_) => vec![self],
+        }
     }
 }
 
@@ -105,6 +125,7 @@ pub(super) enum Repair {
     Resume(HostId),
     Link(HostId, HostId, Impairment),
     Disk(usize),
+    Space(usize),
     Clock(HostId, i64),
 }
 
@@ -146,28 +167,34 @@ impl Cluster {
 
     fn apply_fault(&mut self, fault: Fault) -> Option<Vec<Repair>> {
         Some(match fault {
-            Fault::Kill(target) => vec![self.kill(target, false)?],
+            Fault::Kill(target) => {
+                target.parts().into_iter().filter_map(|part| self.kill(part, false)).collect()
+            }
             Fault::PowerOff(target) => self.power_off(target)?,
             Fault::Blackout => (0..self.servers.len())
                 .filter_map(|index| self.power_off(FaultTarget::Server(index)))
                 .flatten()
                 .collect(),
             Fault::Pause(target) => {
-                let host = self.host(target).filter(|host| self.world.is_running(*host))?;
-                self.world.pause(host);
-                vec![Repair::Resume(host)]
+                let mut hosts = self.hosts_of(target);
+                hosts.retain(|host| self.world.is_running(*host));
+                hosts.iter().for_each(|host| self.world.pause(*host));
+                hosts.into_iter().map(Repair::Resume).collect()
             }
             Fault::Cut(target, reach, direction) => {
-                self.impair(self.host(target)?, self.hosts(reach), direction, CUT)
+                self.impair(&self.hosts_of(target), &self.hosts(reach), direction, CUT)
             }
             Fault::CutLink(target, server, direction) => {
-                self.impair(self.host(target)?, vec![self.servers[server].host], direction, CUT)
+                let is_machine = matches!(target, FaultTarget::Machine(_));
+                let other =
+                    if is_machine { FaultTarget::Machine(server) } else { FaultTarget::Server(server) };
+                self.impair(&self.hosts_of(target), &self.hosts_of(other), direction, CUT)
             }
             Fault::Delay(target, delay_ms) => {
-                self.impair_all(self.host(target)?, Impairment { delay_ms, ..Impairment::default() })
+                self.impair_all(&self.hosts_of(target), Impairment { delay_ms, ..Impairment::default() })
             }
             Fault::Lose(target, loss_percent) => {
-                self.impair_all(self.host(target)?, Impairment { loss_percent, ..Impairment::default() })
+                self.impair_all(&self.hosts_of(target), Impairment { loss_percent, ..Impairment::default() })
             }
             Fault::SlowDisk(target, ms) => {
                 let index = self.server(target)?;
@@ -179,10 +206,17 @@ impl Cluster {
                 self.servers[index].disk.hang(true);
                 vec![Repair::Disk(index)]
             }
+            Fault::NearlyFullDisk(target) | Fault::FullDisk(target) => {
+                let index = self.server(target)?;
+                let server = &self.servers[index];
+                server.is_low_on_space.store(true, Ordering::Relaxed);
+                server.disk.set_capacity(matches!(fault, Fault::FullDisk(_)).then(|| server.disk.used()));
+                vec![Repair::Space(index)]
+            }
             Fault::Clock(target, by_ms) => {
-                let host = self.host(target)?;
-                self.world.shift_clock(host, by_ms);
-                vec![Repair::Clock(host, by_ms)]
+                let hosts = self.hosts_of(target);
+                hosts.iter().for_each(|host| self.world.shift_clock(*host, by_ms));
+                hosts.into_iter().map(|host| Repair::Clock(host, by_ms)).collect()
             }
         })
     }
@@ -202,24 +236,29 @@ impl Cluster {
                 self.servers[index].disk.hang(false);
                 self.servers[index].disk.set_latency(Duration::ZERO);
             }
+            Repair::Space(index) => {
+                self.servers[index].is_low_on_space.store(false, Ordering::Relaxed);
+                self.servers[index].disk.set_capacity(None);
+            }
             Repair::Clock(host, by_ms) => self.world.shift_clock(host, -by_ms),
         }
     }
 
     fn server(&self, target: FaultTarget) -> Option<usize> {
         match target {
-            FaultTarget::Server(index) => Some(index),
+            FaultTarget::Server(index) | FaultTarget::Machine(index) => Some(index),
             FaultTarget::StoreLeader => self.store_leader(),
             FaultTarget::Node(_) | FaultTarget::Program(_) => None,
         }
     }
 
-    fn host(&self, target: FaultTarget) -> Option<HostId> {
+    fn hosts_of(&self, target: FaultTarget) -> Vec<HostId> {
         match target {
-            FaultTarget::Node(index) => Some(self.nodes[index].host),
-            FaultTarget::Program(index) => Some(self.programs[index].host),
+            FaultTarget::Node(index) => vec![self.nodes[index].host],
+            FaultTarget::Program(index) => vec![self.programs[index].host],
+            FaultTarget::Machine(index) => vec![self.servers[index].host, self.nodes[index].host],
             FaultTarget::Server(_) | FaultTarget::StoreLeader => {
-                Some(self.servers[self.server(target)?].host)
+                self.server(target).map(|index| self.servers[index].host).into_iter().collect()
             }
         }
     }
@@ -268,19 +307,31 @@ impl Cluster {
     }
 
     fn power_off(&mut self, target: FaultTarget) -> Option<Vec<Repair>> {
-        let host = self.host(target)?;
-        let mut repairs = vec![self.kill(target, true)?];
-        self.world.network().discard_from(host);
-        repairs.extend(self.impair_all(host, CUT));
+        let hosts = self.hosts_of(target);
+        let mut repairs: Vec<_> =
+            target.parts().into_iter().filter_map(|part| self.kill(part, true)).collect();
+        if repairs.is_empty() {
+            return None;
+        }
+        hosts.iter().for_each(|host| self.world.network().discard_from(*host));
+        repairs.extend(self.impair_all(&hosts, CUT));
         Some(repairs)
     }
 
-    fn impair_all(&self, host: HostId, by: Impairment) -> Vec<Repair> {
-        self.impair(host, self.hosts(Reach::All), Direction::Both, by)
+    fn impair_all(&self, hosts: &[HostId], by: Impairment) -> Vec<Repair> {
+        self.impair(hosts, &self.hosts(Reach::All), Direction::Both, by)
     }
 
-    fn impair(&self, host: HostId, others: Vec<HostId>, direction: Direction, by: Impairment) -> Vec<Repair> {
-        let links = others.into_iter().filter(|other| *other != host).flat_map(|other| {
+    fn impair(
+        &self,
+        hosts: &[HostId],
+        others: &[HostId],
+        direction: Direction,
+        by: Impairment,
+    ) -> Vec<Repair> {
+        let others = others.iter().filter(|other| !hosts.contains(other));
+        let pairs = others.flat_map(|other| hosts.iter().map(move |host| (*host, *other)));
+        let links = pairs.flat_map(|(host, other)| {
             [
                 (direction != Direction::In).then_some((host, other)),
                 (direction != Direction::Out).then_some((other, host)),

@@ -10,7 +10,7 @@ use super::{Failure, limits::SAMPLE_MS};
 
 /// A log of committed changes. It bypasses the network, so partitions cannot hide a state from the checks.
 #[derive(Clone, Default)]
-pub(crate) struct Journal(Arc<Mutex<Recorded>>);
+pub struct Journal(Arc<Mutex<Recorded>>);
 
 #[derive(Default)]
 struct Recorded {
@@ -30,12 +30,13 @@ impl Journal {
         }
     }
 
-    pub(crate) fn take(&self) -> Vec<KeyValue> {
+    /// Removes and returns the changes that were recorded since the last call.
+    pub fn take(&self) -> Vec<KeyValue> {
         std::mem::take(&mut self.0.lock().changes)
     }
 
     /// Fails unless all changes up to this revision have been recorded.
-    pub(crate) fn require(&self, wanted: i64) -> Result<(), Failure> {
+    pub fn require(&self, wanted: i64) -> Result<(), Failure> {
         let Recorded { revision, last_error, .. } = &*self.0.lock();
         if *revision >= wanted {
             return Ok(());

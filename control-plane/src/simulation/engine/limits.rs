@@ -42,5 +42,7 @@ pub const STACK_BYTES: usize = 64 << 20;
 pub const CA_BYTES: usize = 800;
 /// Minimum free space in a simulation's directory. Backups fail if the disk is nearly full.
 pub const FREE_BYTES_MIN: u64 = 1 << 30;
+/// How often an agent on a server's machine reads the server list from its cache.
+pub const SERVER_LIST_MS: u64 = 500;
 /// Maximum number of nodes, whose addresses must fit in one /24.
 pub const NODES_MAX: usize = 250;

@@ -17,6 +17,7 @@
 pub mod ambient;
 mod cluster;
 mod coverage;
+mod database;
 mod failure;
 mod faults;
 pub mod grpc;
@@ -34,18 +35,21 @@ mod trace;
 mod tree;
 mod world;
 
+pub use chaos::Objects as StoredObjects;
+
 pub use self::{
     cluster::{Cluster, Observer, generate_cluster_keys},
     coverage::Coverage,
     failure::{Failure, PANIC, record_first_panic},
     faults::{Direction, Fault, FaultTarget, Reach},
     isolation::{Checkpoint, isolate},
+    journal::Journal,
     node::Node,
     program::Program,
     trace::Trace,
     tree::Tree,
     world::{HostId, World},
 };
-pub(crate) use self::{failure::panicked, isolation::Exit, journal::Journal};
+pub(crate) use self::{failure::panicked, isolation::Exit};
 #[cfg(feature = "volume-backups")]
 pub use crate::start::volume_placement::VolumePlacement;

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use api::objects::Objects;
 use apiserver::Transport;
@@ -13,11 +14,12 @@ use operations::backup;
 use parking_lot::Mutex;
 use raft::disk::SimDisk;
 use registry::Caller;
-use store::Sizes;
 use store::engine::memory::MemoryEngine;
+use store::{Sizes, level::Level};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::database::Database;
 use super::network::{Listener, Stream};
 use super::{HostId, Journal, World, grpc, node};
 use crate::{Builder, ControlPlane, Error, Host, Options, Peer};
@@ -53,7 +55,10 @@ pub struct Server {
     /// Applied to the builder at each start.
     pub configure: Vec<Configure>,
     /// The journal in which the server records store changes once it is ready.
-    pub(crate) journal: Option<Journal>,
+    pub journal: Option<Journal>,
+    /// The highest feature level from the next start on, to emulate an older binary.
+    pub level: Option<Level>,
+    pub(super) is_low_on_space: Arc<AtomicBool>,
     sizes: Sizes,
     process_state: Arc<Mutex<ProcessState>>,
 }
@@ -83,9 +88,16 @@ pub fn address(index: usize) -> IpAddr {
 /// Creates a client for these servers, with the production failover logic. Call it on the host that uses the
 /// client.
 pub fn client(servers: impl IntoIterator<Item = usize>) -> Arc<dyn Objects> {
-    let urls: Vec<_> =
-        servers.into_iter().map(|index| format!("http://{}:{API_PORT}", address(index))).collect();
-    Arc::new(Remote::connect_with(&urls, grpc::dial).expect("the addresses are valid"))
+    Arc::new(remote(servers))
+}
+
+pub(super) fn remote(servers: impl IntoIterator<Item = usize>) -> Remote {
+    Remote::connect_with(&urls(servers.into_iter().map(address)), grpc::dial)
+        .expect("the addresses are valid")
+}
+
+pub(super) fn urls(servers: impl Iterator<Item = IpAddr>) -> Vec<String> {
+    servers.map(|address| format!("http://{address}:{API_PORT}")).collect()
 }
 
 impl Server {
@@ -116,6 +128,8 @@ impl Server {
             backup_options: None,
             configure: Vec::new(),
             journal: None,
+            level: None,
+            is_low_on_space: Arc::default(),
             sizes,
             process_state,
         }
@@ -130,8 +144,10 @@ impl Server {
             dial: grpc::dial,
             observer: None,
         };
+        let engine = Database { engine: self.engine.clone(), is_low_on_space: self.is_low_on_space.clone() };
         let store = store::Dependencies {
-            engine: Some(Arc::new(self.engine.clone())),
+            engine: Some(Arc::new(engine)),
+            level: self.level,
             raft,
             sizes: Some(self.sizes),
             ..store::Dependencies::default()
@@ -175,7 +191,8 @@ impl Server {
         self.process_state.lock().backups.clone()
     }
 
-    pub(crate) fn is_recording(&self) -> bool {
+    /// Whether the server has become ready since the last start, and records changes in its journal.
+    pub fn is_recording(&self) -> bool {
         self.process_state.lock().is_recording
     }
 

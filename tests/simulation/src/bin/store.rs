@@ -11,7 +11,8 @@ use simulation_tests::store::plan::plan;
 use simulation_tests::store::run::run;
 
 fn main() -> anyhow::Result<()> {
-    let simulation = Simulation { command: "cargo xtask simulate", flags: &[], batch_seeds: 1, work: &work };
+    let simulation =
+        Simulation { command: "cargo xtask simulate", flags: &[], batch_seeds: 1, work: &work, cases: None };
     simulation.run(Arguments::parse(), |seed| {
         if std::env::var_os("RUST_LOG").is_some() {
             let filter = tracing_subscriber::EnvFilter::from_default_env();

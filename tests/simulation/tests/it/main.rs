@@ -7,6 +7,7 @@ use simulation_tests::Report;
 mod builder;
 mod cluster;
 mod controllers;
+mod matrix;
 mod recovery;
 mod simulator;
 mod store;

@@ -10,6 +10,7 @@ use kontiki::simulation::engine::{self, Checkpoint, Cluster, Failure, Tree};
 use simulation_tests::Report;
 
 use crate::limits::BATCH_SEEDS;
+use crate::matrix::{self, Matrix};
 use crate::recovery::{self, Recovery};
 use crate::{log, run};
 
@@ -18,6 +19,17 @@ use crate::{log, run};
 pub enum Suite {
     Workloads,
     Recovery(recovery::Options),
+    Matrix(matrix::Selection),
+}
+
+impl Suite {
+    /// The number of consecutive seeds that share a booted cluster.
+    pub fn batch_seeds(&self) -> u64 {
+        match self {
+            Self::Workloads | Self::Recovery(_) => BATCH_SEEDS,
+            Self::Matrix(selection) => selection.cells_per_moment(),
+        }
+    }
 }
 
 /// A booted cluster that is the starting state for every seed in a batch.
@@ -29,7 +41,7 @@ pub trait Booted {
 
 /// Runs seeds of one batch in a worker process, and prints a JSON report for each.
 pub fn work(seeds: Range<u64>, suite: &Suite) -> anyhow::Result<()> {
-    let (batch, last) = (seeds.start / BATCH_SEEDS, seeds.end.saturating_sub(1) / BATCH_SEEDS);
+    let [batch, last] = [seeds.start, seeds.end.saturating_sub(1)].map(|seed| seed / suite.batch_seeds());
     ensure!(batch == last, "the seeds {seeds:?} span multiple batches");
     let suite = suite.clone();
     engine::isolate(batch, move |directory| {
@@ -53,9 +65,9 @@ pub fn work(seeds: Range<u64>, suite: &Suite) -> anyhow::Result<()> {
 /// Runs one seed in this process with verbose output.
 pub fn run_verbose(seed: u64, suite: &Suite, history: bool) -> anyhow::Result<Report> {
     engine::log::start();
-    let suite = suite.clone();
-    engine::isolate(seed / BATCH_SEEDS, move |directory| {
-        let booted = boot(seed / BATCH_SEEDS, suite, directory, true)?;
+    let (batch, suite) = (seed / suite.batch_seeds(), suite.clone());
+    engine::isolate(batch, move |directory| {
+        let booted = boot(batch, suite, directory, true)?;
         Tree::read(directory)?.write(directory)?;
         let report = run::run(booted, seed);
         if history {
@@ -72,6 +84,7 @@ fn boot(batch: u64, suite: Suite, directory: &Path, loud: bool) -> Result<&'stat
             let booted = Recovery::boot(batch, directory, loud, options);
             Box::new(booted.map_err(|why| Failure::new("boot", format!("{why:#}")))?)
         }
+        Suite::Matrix(selection) => Box::new(Matrix::boot(batch, directory, loud, selection)?),
         Suite::Workloads => Box::new(run::boot(batch, directory, loud)?),
     };
     Ok(Box::leak(booted))

@@ -9,7 +9,8 @@
 //!  host clients:   the workloads, and the invariants on API objects (tests/harness/src/workloads)
 //! ```
 //!
-//! With `--recovery`, a smaller cluster runs the [`recovery`] operations instead.
+//! With `--recovery`, a smaller cluster runs the [`recovery`] operations instead. With `--matrix`, three
+//! machines go through every single fault of the [`matrix`].
 //!
 //! Disks, the storage engine, connections, TLS (hosts are identified by address), clocks and randomness are
 //! simulated. `docs/testing.md` lists the checks.
@@ -18,6 +19,7 @@ mod allocator;
 mod batch;
 mod limits;
 mod log;
+mod matrix;
 mod plan;
 mod recovery;
 mod run;
@@ -42,20 +44,28 @@ struct Flags {
     recovery: bool,
     #[command(flatten)]
     recovery_options: recovery::Options,
+    /// Run each combination of a fault, the machine that it hits and a moment, and print the recovery times.
+    #[arg(long, conflicts_with = "recovery")]
+    matrix: bool,
+    #[command(flatten)]
+    matrix_options: matrix::Selection,
 }
 
 fn main() -> anyhow::Result<()> {
-    let Flags { common, history, recovery, recovery_options } = Flags::parse();
+    let Flags { common, history, recovery, recovery_options, matrix, matrix_options } = Flags::parse();
     let (flags, suite) = if recovery {
         (recovery_options.flags(), batch::Suite::Recovery(recovery_options))
+    } else if matrix {
+        (matrix_options.flags(), batch::Suite::Matrix(matrix_options.clone()))
     } else {
         (Vec::new(), batch::Suite::Workloads)
     };
     let simulation = Simulation {
         command: "cargo xtask simulate cluster",
         flags: &flags,
-        batch_seeds: limits::BATCH_SEEDS,
+        batch_seeds: suite.batch_seeds(),
         work: &|seeds| batch::work(seeds, &suite),
+        cases: matrix.then_some(&matrix_options),
     };
     simulation.run(common, |seed| batch::run_verbose(seed, &suite, history))
 }
