@@ -55,6 +55,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # The previous release is built from the history.
+          fetch-depth: ${{ matrix.part == 'upgrade' && '0' || '1' }}
       - uses: actions/cache/restore@v4
         with:
           path: |

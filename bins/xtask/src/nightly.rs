@@ -54,6 +54,7 @@ const PARTS: &[(&str, &str, Suite)] = &[
     ("timing", "", Tests("test(nightly::timing::)")),
     ("console", "browser", Tests("test(nightly::console::)")),
     ("lifecycle", "machines", Tests("test(nightly::lifecycle::)")),
+    ("upgrade", "machines", Other(upgrade)),
     ("disaster-recovery", "machines", Tests("test(nightly::disaster_recovery::)")),
     ("volume-recovery", "machines", Tests("test(nightly::volume_recovery::)")),
     ("matrix", "machines", SeededAndTests(MATRIX, "test(nightly::matrix::)")),
@@ -167,6 +168,25 @@ fn emulated() -> anyhow::Result<bool> {
     let mut script = nextest::privileged_env()?;
     script.arg(root()?.join("tests/e2e/machines/emulated.sh")).args(tests).arg(quick.join("kontiki-cri"));
     Ok(script.env("KONTIKI", quick.join("kontiki")).status().context("running emulated.sh")?.success())
+}
+
+/// Runs the tests that need the previous release, which is built unless `PREVIOUS` names its binary.
+fn upgrade(summary: &mut Summary) -> anyhow::Result<bool> {
+    let previous = match std::env::var_os("PREVIOUS") {
+        Some(binary) => binary.into(),
+        None => {
+            ensure!(run_script("tests/e2e/release/previous.sh")?, "cannot build the previous release");
+            target_directory()?.join("previous/kontiki")
+        }
+    };
+    nextest::build_tests()?;
+    for path in ["tests/e2e/machines/upgrade.sh", "tests/e2e/release/mixed-store.sh"] {
+        let mut script = nextest::privileged_env()?;
+        script.arg(root()?.join(path)).env("PREVIOUS", &previous);
+        let status = script.env("KONTIKI", target_directory()?.join("quick/kontiki")).status()?;
+        summary.add_step(path, status.success(), Summary::default());
+    }
+    Ok(!summary.has_failures())
 }
 
 /// Runs a script whose argument is the target directory.

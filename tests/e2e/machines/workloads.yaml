@@ -100,7 +100,7 @@ spec:
               }
               while round | grep .; do sleep 0.2; done
               touch /tmp/counting
-              while sleep 0.2; do round >>/shared/failed.$NODE; done
+              while sleep 0.2; do round >>/shared/failed.$NODE; cat /proc/uptime >>/shared/times.$NODE; done
           readinessProbe: {exec: {command: [test, -e, /tmp/counting]}, periodSeconds: 5, timeoutSeconds: 10}
           volumeMounts: [{name: shared, mountPath: /shared}]
       volumes: [{name: shared, hostPath: {path: /shared}}]

@@ -30,7 +30,8 @@ pub struct Leave {
     node_only: bool,
     /// Remove the named server instead, for example after its machine has failed. Asks for confirmation if
     /// that server is running
-    #[arg(long, value_name = "NAME")]
+    // The alias is the flag of 0.1.0, which remains the installed command until an upgrade is finalized.
+    #[arg(long, alias = "server", value_name = "NAME")]
     server_name: Option<String>,
     /// Port of the API server on this machine [default: 6443]
     #[arg(long)]

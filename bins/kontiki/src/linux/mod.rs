@@ -100,6 +100,7 @@ pub fn run(command: Command) -> anyhow::Result<()> {
 pub fn run_as_child() -> Option<ExitCode> {
     node::run_subprocess(kontiki::program::start_log)
         .or_else(|| run::supervised_role().map(run::run_supervised).map(crate::exit_code))
+        .or_else(|| run::run_keeper().map(crate::exit_code))
 }
 
 /// Returns the line that explains how to open the console, for the list of next steps printed after startup.

@@ -37,12 +37,25 @@ impl Run {
 
 /// Returns the role of this process if it was started by `kontiki run`.
 pub fn supervised_role() -> Option<Role> {
+    role_with_arguments(|role| [role.as_str(), service::SUPERVISED])
+}
+
+/// Runs this process as the keeper of a server or an agent, if it was started as one.
+pub fn run_keeper() -> Option<anyhow::Result<()>> {
+    let role = role_with_arguments(|role| [host::upgrade::KEEP, role.as_str()])?;
+    program::start_log();
+    let Err(why) = host::upgrade::keep(role);
+    Some(Err(why.into()))
+}
+
+fn role_with_arguments(expected: fn(Role) -> [&'static str; 2]) -> Option<Role> {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
-    Role::ALL.into_iter().find(|role| arguments == [role.as_str(), service::SUPERVISED])
+    Role::ALL.into_iter().find(|role| arguments == expected(*role))
 }
 
 /// Runs the server or the agent with flags derived from the configuration file.
 pub fn run_supervised(role: Role) -> anyhow::Result<()> {
+    host::upgrade::become_keeper_if_needed(role)?;
     let lock = Lock::take(role.as_str())?;
     let run = || -> anyhow::Result<()> {
         let (flags, values) = service::prepare_child(role, &config::flags())?;

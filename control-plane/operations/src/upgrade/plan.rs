@@ -14,6 +14,8 @@ const STALL_MAX: Duration = Duration::from_secs(10 * 60);
 /// Time allowed per machine in addition to the health timeouts of the new and the old binary. It covers
 /// stopping the process twice, and polling delays.
 const TURN_MARGIN: Duration = Duration::from_secs(120);
+/// How long a server may be down during its turn before it is considered dead rather than restarting.
+const RESTART_MAX: Duration = Duration::from_secs(20);
 /// The number of agents that restart at once is the node count divided by this value, and at least one.
 const NODE_BATCH_DIVISOR: usize = 10;
 /// Maximum number of machine names in a message.
@@ -147,7 +149,9 @@ impl<'a> Plan<'a> {
     /// Rolls back nodes first, so that none is newer than a server.
     fn roll_back(&mut self) {
         let switched = &self.upgrade.status.switched;
-        let is_down = |machine: &Machine| self.cluster.nodes.get(machine).is_some_and(|node| !node.is_ready);
+        let is_down = |machine: &Machine| {
+            !self.cluster.is_up(machine) && (machine.server_name().is_none() || self.waited > RESTART_MAX)
+        };
         let busy = self.machines(|machine, state| match switched.contains(machine) {
             true => matches!(state, Some(State::Prepared | State::Trying)) && !is_down(machine),
             false => state == Some(State::Upgraded) && !is_down(machine),
@@ -188,7 +192,8 @@ impl<'a> Plan<'a> {
         if busy.is_empty() {
             self.enter(Phase::Finalized);
         } else {
-            self.status.message = format!("replacing the old binary on {}", names(&busy));
+            self.status.message =
+                format!("replacing the old binary on {}{}", names(&busy), self.remedy(&busy));
         }
     }
 
@@ -208,9 +213,24 @@ impl<'a> Plan<'a> {
         if !may {
             let down = self.cluster.servers.iter().filter(|(_, server)| !server.is_live);
             let down: Vec<&Machine> = down.map(|(machine, _)| machine).collect();
-            self.status.message = format!("waiting for {}: quorum requires {server}", names(&down));
+            self.status.message =
+                format!("waiting for {}: quorum requires {server}{}", names(&down), self.remedy(&down));
         }
         may
+    }
+
+    /// Returns advice to append to a message, if one of the `awaited` machines is a dead server.
+    fn remedy(&self, awaited: &[&Machine]) -> String {
+        let dead = awaited.iter().filter(|machine| !self.cluster.is_up(machine));
+        let name =
+            dead.filter_map(|machine| machine.server_name()).next().filter(|_| self.waited > RESTART_MAX);
+        // Unlike `--server-name`, this flag also works with 0.1.0, which may be the installed command.
+        name.map(|name| {
+            format!(
+                "; start {name}, or if it is permanently lost, remove it with `kontiki leave --server {name}`"
+            )
+        })
+        .unwrap_or_default()
     }
 
     /// Returns the matching machines that participate and are still in the cluster.
@@ -260,6 +280,14 @@ mod tests {
     /// `a:Upgraded+`; names from `m` on are nodes. Suffixes: `+` switched, `*` leader, `!` down, `?` left the
     /// cluster, `~` not participating.
     fn step(phase: Phase, goal: Goal, machines: &str, waited_s: u64) -> String {
+        let status = status_after(phase, goal, machines, waited_s);
+        let mut switched: Vec<char> =
+            status.switched.iter().filter_map(|machine| machine.to_string().pop()).collect();
+        switched.sort_unstable();
+        format!("{:?} {}", status.phase, String::from_iter(switched)).trim().to_owned()
+    }
+
+    fn status_after(phase: Phase, goal: Goal, machines: &str, waited_s: u64) -> Progress {
         let (mut upgrade, mut cluster) = (Upgrade::default(), Cluster::default());
         (upgrade.status.phase, upgrade.spec.goal, upgrade.spec.timeout_seconds) = (phase, goal, 120);
         for word in machines.split(' ') {
@@ -280,10 +308,7 @@ mod tests {
         }
         let status = next(&upgrade, &cluster, Duration::from_secs(waited_s));
         assert!(!is_at_rest(&upgrade) || status == upgrade.status);
-        let mut switched: Vec<char> =
-            status.switched.iter().filter_map(|machine| machine.to_string().pop()).collect();
-        switched.sort_unstable();
-        format!("{:?} {}", status.phase, String::from_iter(switched)).trim().to_owned()
+        status
     }
 
     fn check(phase: Phase, goal: Goal, cases: &[(&str, u64, &str)]) {
@@ -362,9 +387,27 @@ mod tests {
                 ("a:Upgraded+* b:Upgraded+ c:Failed+!", 9999, "RollingBack abc"),
                 ("a:Upgraded+* b:Upgraded+ c:Upgraded+!", 0, "RollingBack ab"),
                 ("a:Upgraded+* b:Upgraded! c:Returned", 0, "RollingBack a"),
+                ("a:Returned* b:Returned c:Upgraded!", 5, "RollingBack"),
+                ("a:Returned* b:Returned c:Upgraded!", 30, "RolledBack"),
+                ("a:Upgraded+* b:Upgraded+ c:Upgraded! d:Returned e:Returned", 30, "RollingBack a"),
+                ("a:Upgraded+* b:Upgraded+ c:Trying+!", 30, "RollingBack ab"),
                 ("a:Returned b:Failed+ m:Prepared", 0, "RolledBack"),
             ],
         );
+    }
+
+    #[test]
+    fn a_wait_for_a_dead_server_names_the_command_that_ends_it() {
+        for (phase, machines, waited_s, is_named) in [
+            (Phase::RollingBack, "a:Upgraded+* b:Upgraded+ c:Upgraded!", 30, true),
+            (Phase::RollingBack, "a:Upgraded+* b:Upgraded+ c:Returned!", 5, false),
+            (Phase::Upgrading, "a:Prepared* b:Prepared c:Upgraded+!", 30, true),
+            (Phase::Finalizing, "a:Committed+* b:Upgraded+ c:Upgraded+!", 30, true),
+            (Phase::Finalizing, "a:Committed+* b:Committed+ c:Upgraded+", 30, false),
+        ] {
+            let message = status_after(phase, Goal::Upgrade, machines, waited_s).message;
+            assert_eq!(message.contains("`kontiki leave --server c`"), is_named, "{machines}: {message}");
+        }
     }
 
     #[test]

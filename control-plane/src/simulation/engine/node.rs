@@ -116,7 +116,8 @@ impl Node {
                         restored = guard.restored().boxed();
                         objects = Arc::new(guard);
                     }
-                    let (engine, ping) = (engine.clone(), Arc::new(Ping(shares_machine.then(|| remote.clone()))));
+                    let (engine, ping) =
+                        (engine.clone(), Arc::new(Ping(shares_machine.then(|| remote.clone()))));
                     let mut tasks = JoinSet::new();
                     if shares_machine {
                         tasks.spawn(follow_server_list(remote, servers));

@@ -32,6 +32,7 @@ pub use lock::{Lock, last_error, pid};
 pub(crate) use lock::{forget_errors, kill_children, started};
 use sd_notify::NotifyState;
 pub use store::use_installed_store;
+pub(crate) use supervisor::STABLE;
 pub use supervisor::{Child, Supervisor};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

@@ -22,7 +22,7 @@ const STOP_POLL: Duration = Duration::from_millis(20);
 /// Time that a child has to exit after SIGTERM, and again after SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The backoff resets after a child has run for this long.
-const STABLE: Duration = Duration::from_secs(60);
+pub(crate) const STABLE: Duration = Duration::from_secs(60);
 
 /// The supervisor of this machine's server and agent processes. Cheap to clone.
 #[derive(Clone)]

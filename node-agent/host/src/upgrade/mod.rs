@@ -5,6 +5,7 @@
 //!   participant     executes upgrade instructions, and rolls back on failure               (`kontiki run`)
 //!   record          the participant's persistent state, and its next step
 //!   crashes         detects repeated crashes after a successful trial
+//!   keeper          hides exits that are not crashes from the supervisor                   (the new binary)
 //!   download        fetches the new binary in short slices
 //!   signature       signs binaries, and verifies them with the pinned key                  (`kontiki release`)
 //!   binary          the binary file: digest, architecture and preflight checks
@@ -14,6 +15,7 @@ mod binary;
 mod candidate;
 mod crashes;
 mod download;
+mod keeper;
 mod participant;
 mod record;
 pub mod signature;
@@ -21,6 +23,7 @@ pub mod signature;
 use std::{io, path::PathBuf, process::ExitStatus};
 
 pub use candidate::Candidate;
+pub use keeper::{KEEP, become_keeper_if_needed, keep};
 pub use participant::participate;
 pub use record::binary_to_start;
 
@@ -58,6 +61,8 @@ pub enum Error {
     NotKontiki,
     #[error("{version} is older than {running}, and may be unable to read the cluster's data")]
     Downgrade { version: String, running: String },
+    #[error("the {role} ended with {status}")]
+    Exited { role: crate::config::Role, status: ExitStatus },
     #[error("{command} timed out")]
     CommandTimeout { command: String },
     #[error("cannot start {command}")]

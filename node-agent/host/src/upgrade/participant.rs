@@ -36,9 +36,9 @@ const IDLE_POLL: Duration = Duration::from_secs(3);
 /// continuously.
 const PROBE: Duration = Duration::from_millis(500);
 const STABLE: Duration = Duration::from_secs(5);
-/// If an upgraded server becomes unhealthy after passing its initial health checks, it rolls back on its own
-/// once no server has responded for this long. During such an outage, the cluster cannot instruct it to roll
-/// back.
+/// If an upgraded server becomes unhealthy after passing its initial health checks, it returns to the old
+/// binary on its own once no server has responded for this long. During such an outage, the cluster cannot
+/// instruct it to roll back.
 const OUTAGE_MAX: Duration = Duration::from_secs(600);
 
 /// Takes part in cluster upgrades on behalf of this machine. Never returns.
@@ -115,6 +115,18 @@ enum Failure {
     Timeout(Duration, #[source] Unhealthy),
 }
 
+impl Failure {
+    /// Returns the state that follows this failure. A single failure may be the machine's or the network's, so
+    /// the new binary gets a second trial, which starts once the old binary is healthy.
+    fn verdict(&self, is_second_trial: bool) -> State {
+        if is_second_trial || matches!(self, Self::CrashLoop { .. }) {
+            State::Failed
+        } else {
+            State::Prepared
+        }
+    }
+}
+
 /// The upgrade state of this machine's server or agent.
 struct Participant {
     supervisor: Supervisor,
@@ -150,7 +162,8 @@ impl Participant {
             State::Upgraded if runs_new => self.watch().await.err(),
             // The supervisor adopted a process that runs a different binary.
             State::Upgraded => self.restart(&new).await.err().map(Failure::from),
-            State::Failed | State::Returned if runs_new => {
+            State::Prepared if self.first_failure().is_none() => None,
+            State::Prepared | State::Failed | State::Returned if runs_new => {
                 self.run_old(&instruction).await;
                 None
             }
@@ -159,6 +172,12 @@ impl Participant {
         if let Some(why) = failure {
             self.abort(&instruction, why).await;
         }
+    }
+
+    /// Returns why the first trial failed, if the second one is due or under way.
+    fn first_failure(&self) -> Option<&str> {
+        let Report { state, message } = &self.record.as_ref()?.report;
+        (matches!(state, State::Prepared | State::Trying) && !message.is_empty()).then_some(message)
     }
 
     /// Fails if the new binary has stopped working after passing its initial health checks.
@@ -270,6 +289,10 @@ impl Participant {
 
     async fn try_new(&mut self, instruction: &Instruction) -> Result<(), Error> {
         let new = binary::path(&instruction.spec)?;
+        let message = self.first_failure().unwrap_or_default().to_owned();
+        if !message.is_empty() && self.supervisor.health(self.role).await.is_err() {
+            return Ok(());
+        }
         // Verify the signature again, because the pinned public key may have been replaced since the
         // preflight check.
         let verified = async { UpgradeKey::pinned()?.verify(&new, &instruction.spec.signature).await };
@@ -279,7 +302,7 @@ impl Participant {
         }
         // The `Trying` state must be on disk before the new binary starts, so a write error fails this step.
         // For other states, it is only logged.
-        let report = Report { state: State::Trying, message: String::new() };
+        let report = Report { state: State::Trying, message };
         Record { instruction: instruction.clone(), report }.write(self.role)?;
         info!(role = %self.role, version = instruction.spec.version, "trying the new binary");
         match self.restart_and_verify(&new, instruction).await {
@@ -290,7 +313,7 @@ impl Participant {
     }
 
     async fn abort(&mut self, instruction: &Instruction, why: Failure) {
-        self.remember(instruction, State::Failed, chain(&why));
+        self.remember(instruction, why.verdict(self.first_failure().is_some()), chain(&why));
         self.run_old(instruction).await;
     }
 

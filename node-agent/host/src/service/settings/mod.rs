@@ -33,7 +33,7 @@ pub(crate) use files::server_has_access;
 pub use follower::follow;
 use operations::join::Invitation;
 pub use overlay::effective;
-pub(crate) use overlay::{FILE, MARKER};
+pub(crate) use overlay::{FILE, MARKER, trial_path};
 use serde_json::Value;
 pub use state::Difference;
 

@@ -37,7 +37,7 @@ pub fn effective(own: &Config) -> Result<Config, FileError> {
 }
 
 /// Returns the path of the overlay that is being tried. A reboot discards it.
-pub(super) fn trial_path() -> PathBuf {
+pub(crate) fn trial_path() -> PathBuf {
     Path::new(RUN_DIR).join(FILE)
 }
 

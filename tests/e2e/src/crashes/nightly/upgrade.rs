@@ -100,7 +100,7 @@ fn start(fixture: &Fixture) -> anyhow::Result<()> {
     fixture.check_data(FIRST)
 }
 
-/// Waits for an upgrade in progress, and starts one if there is none or the crash has rolled it back.
+/// Waits for an upgrade in progress, and starts one if there is none.
 fn upgrade(fixture: &Fixture) -> anyhow::Result<()> {
     start(fixture)?;
     let status = fixture.wait_for("no upgrade is in progress", || {
@@ -110,10 +110,7 @@ fn upgrade(fixture: &Fixture) -> anyhow::Result<()> {
             _ => bail!("{status}"),
         }
     })?;
-    if status.starts_with("Phase: RolledBack") {
-        ensure!(status.contains("restarted during the trial"), "{status}");
-        ensure!(fs::read_to_string(STARTED)? == OLD, "the new binary runs after a rollback");
-    }
+    ensure!(!status.starts_with("Phase: RolledBack"), "one crash has rolled the upgrade back: {status}");
     if !status.starts_with("Phase: Upgraded") {
         fixture.run(&format!("upgrade {NEW}"))?;
     }
