@@ -271,6 +271,8 @@ pub const VOLUME_FILL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum series of `terminated_containers_total`. A limit is needed because pods control the exit code
 /// label. Further label combinations are dropped.
 pub const TERMINATION_SERIES_MAX: usize = 1_024;
+/// Timeout for a diagnosis of the machine, including the wait for earlier ones. `kontiki doctor` needs less.
+pub const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(45);
 /// Maximum log chunks buffered per client.
 pub const LOG_CHUNKS_MAX: usize = 16;
 

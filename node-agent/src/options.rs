@@ -143,6 +143,8 @@ pub struct Options {
     /// Unsafe sysctls that pods may set, such as `kernel.msg*`. Equivalent to the kubelet's
     /// `allowedUnsafeSysctls`.
     pub allowed_unsafe_sysctls: Vec<String>,
+    /// The command whose output is served at `/diagnosis`. If it is empty, that path does not exist.
+    pub diagnosis_command: Vec<String>,
     /// The kubelet version reported in Node status.
     pub kubelet_version: String,
     /// How often the Node status is recomputed. A changed status is written to the API server.
@@ -253,6 +255,7 @@ impl Default for Options {
             validate_static_pod: None,
             seccomp_default: false,
             allowed_unsafe_sysctls: Vec::new(),
+            diagnosis_command: Vec::new(),
             kubelet_version: concat!("v1.37.0-kontiki", env!("CARGO_PKG_VERSION")).into(),
             status_interval: Duration::from_secs(10),
             status_report_interval: Duration::from_secs(5 * 60),

@@ -81,6 +81,11 @@ pub struct Options {
     pub runtime_request_timeout: Option<String>,
     /// Command that starts a pod's shim. If empty, this binary's `shim` subcommand is used.
     pub shim_command: Vec<String>,
+    /// Command that reports this machine's faults to `kontiki doctor` on a server. It depends on the binary, so
+    /// it is not saved.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub diagnosis_command: Vec<String>,
     /// Pod CIDRs of the cluster: one, or one of each address family.
     pub cluster_cidr: Cidrs,
     /// Service CIDRs, with the same address families as the pod CIDRs.
@@ -304,6 +309,7 @@ impl Default for Options {
             container_runtime_endpoint: None,
             runtime_request_timeout: None,
             shim_command: Vec::new(),
+            diagnosis_command: Vec::new(),
             cluster_cidr,
             service_cidr,
             encapsulation: Encapsulation::default(),
@@ -377,7 +383,9 @@ impl Default for Options {
 }
 
 impl Options {
-    pub(crate) fn instance(&self) -> &str {
+    /// Returns the name that distinguishes this node from others on the same machine.
+    #[doc(hidden)]
+    pub fn instance(&self) -> &str {
         if self.instance.is_empty() { &self.name } else { &self.instance }
     }
 
@@ -488,7 +496,9 @@ impl Options {
         Ok(options)
     }
 
-    pub(crate) fn has_built_in_network(&self) -> bool {
+    /// Whether the built-in pod network is enabled.
+    #[doc(hidden)]
+    pub fn has_built_in_network(&self) -> bool {
         self.container_runtime_endpoint.is_none() && !self.disable.contains(&Component::PodNetwork)
     }
 
@@ -548,6 +558,7 @@ impl Options {
             // namespace shares the host with other nodes.
             host_root: self.network_namespace.is_none().then(|| "/".into()),
             runtime_endpoint: socket,
+            diagnosis_command: self.diagnosis_command.clone(),
             cluster_domain: self.domain.clone(),
             resolv_conf: self.resolv_conf.clone().unwrap_or_else(resolv_conf),
             external_cloud_provider: self.cloud_provider.is_some(),

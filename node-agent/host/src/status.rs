@@ -9,12 +9,12 @@ use std::{
 
 use api::objects::{ListOptions, Scope};
 use async_recursion::async_recursion as boxed;
+pub use client::timers::PRESSURE_TRANSITION;
 use client::{error::chain, typed};
 use futures::future::join_all;
 use http::{Method, Uri};
 use k8s_openapi::api::core::v1;
 use kontiki::store::clock::now_unix_ms;
-pub use node_agent::limits::PRESSURE_TRANSITION;
 use operations::{
     backup,
     http::{Client, Error},
@@ -43,6 +43,8 @@ pub(crate) const SERVING_PATH: &str = "/readyz?exclude=store-space";
 pub(crate) const SPACE_PATH: &str = "/readyz/store-space";
 /// Maximum number of Nodes to list. More might exceed the response size limit.
 pub const NODES_MAX: usize = 500;
+/// Maximum number of objects of any kind to list.
+pub(crate) const OBJECTS_MAX: usize = NODES_MAX;
 
 /// The status of a machine and its cluster.
 #[derive(Debug, Default, Serialize)]
@@ -77,6 +79,13 @@ pub struct Status {
 }
 
 impl Status {
+    /// Returns the name of a server's machine or, if that is unknown, the server's address.
+    pub(crate) fn name_of<'a>(&'a self, Server { member, address, .. }: &'a Server) -> &'a str {
+        let ip = address.parse::<SocketAddr>().ok().map(|it| it.ip()).filter(|ip| !ip.is_loopback());
+        let node = self.nodes.iter().flatten().find(|node| ip.is_some_and(|ip| node.addresses.contains(&ip)));
+        member.as_ref().map(|member| &member.name).or(node.map(|node| &node.name)).unwrap_or(address)
+    }
+
     /// Describes what the loss of a machine would cost, if there is no remote backup location.
     pub fn loss_warning(&self) -> Option<String> {
         let servers = if self.servers.len() > 1 { "all servers" } else { "the server" };
@@ -149,6 +158,12 @@ pub struct Node {
     pub name: String,
     /// Whether the node is ready.
     pub ready: bool,
+    /// Why the node is not ready, if its agent has reported that.
+    pub reason: Option<String>,
+    /// The version of the node's agent.
+    pub version: String,
+    /// The port of the node's agent.
+    pub agent_port: Option<u16>,
     /// The node's other conditions that are true, such as `DiskPressure`.
     pub pressures: Vec<String>,
     /// The local volumes whose data is missing on the node.
@@ -157,6 +172,13 @@ pub struct Node {
     pub addresses: Vec<IpAddr>,
     /// The node's pod CIDR in the primary IP family.
     pub pod_cidr: Option<ipnet::IpNet>,
+}
+
+impl Node {
+    /// Returns the address of the node's agent.
+    pub(crate) fn agent(&self) -> Option<SocketAddr> {
+        Some(SocketAddr::new(*self.addresses.first()?, self.agent_port?))
+    }
 }
 
 /// Returns the status of an installed machine and its cluster. Requires root.
@@ -262,8 +284,8 @@ async fn collect_status(access: Result<Access, ProbeError>, server_dir: Option<&
     }
     status.api = status.api.take().or_else(|| first_ready(&status.servers));
     let Some(api) = status.api.clone() else { return status };
-    match with_timeout(&api, access.nodes(&api)).await {
-        Ok(nodes) => status.nodes = Some(nodes),
+    match access.list(&api).await {
+        Ok(nodes) => status.nodes = Some(nodes.into_iter().map(node).collect()),
         Err(why) => status.errors.push(format!("cannot list the Nodes: {why}")),
     }
     if access.own_port.is_some() {
@@ -300,12 +322,17 @@ async fn with_timeout<T>(address: &str, request: impl Future<Output = Result<T, 
 fn node(object: v1::Node) -> Node {
     let missing_volumes = client::local_volumes::missing(&object).map(str::to_owned).collect();
     let status = object.status.unwrap_or_default();
+    let unready = status.conditions.iter().flatten().find(|it| it.type_ == "Ready" && it.status == "False");
+    let reason = unready.and_then(|condition| condition.message.clone());
     let conditions = status.conditions.into_iter().flatten().filter(|condition| condition.status == "True");
     let conditions: Vec<String> = conditions.map(|condition| condition.type_).collect();
     let internal = status.addresses.iter().flatten().filter(|address| address.type_ == "InternalIP");
     Node {
         name: object.metadata.name.unwrap_or_default(),
         ready: conditions.iter().any(|kind| kind == "Ready"),
+        reason,
+        version: status.node_info.map(|node| node.kubelet_version).unwrap_or_default(),
+        agent_port: status.daemon_endpoints.and_then(|all| u16::try_from(all.kubelet_endpoint?.port).ok()),
         pressures: conditions.into_iter().filter(|kind| kind.ends_with("Pressure")).collect(),
         missing_volumes,
         addresses: internal.filter_map(|address| address.address.parse().ok()).collect(),
@@ -373,7 +400,16 @@ impl Access {
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, address: &str, path: &str) -> Result<T, Error> {
-        with_timeout(address, self.client.request_json(Method::GET, address, path)).await
+        with_timeout(address, self.get_slowly(address, path)).await
+    }
+
+    /// Like [`Self::get`], but leaves the timeout to the caller.
+    pub(crate) async fn get_slowly<T: DeserializeOwned>(
+        &self,
+        address: &str,
+        path: &str,
+    ) -> Result<T, Error> {
+        self.client.request_json(Method::GET, address, path).await
     }
 
     /// Sends an idempotent request to the known servers in turn, until one of them accepts or refuses it.
@@ -392,11 +428,12 @@ impl Access {
         outcome
     }
 
-    async fn nodes(&self, address: &str) -> Result<Vec<Node>, Error> {
-        let scope = Scope { resource: typed::resource_of::<v1::Node>(), namespace: String::new() };
-        let options = ListOptions { limit: NODES_MAX as _, ..ListOptions::default() };
-        let page = self.client.objects(address).await?.objects().list(&scope, &options).await?;
-        page.items.iter().map(|item| Ok(node(typed::decode(item)?))).collect()
+    /// Lists the first [`OBJECTS_MAX`] objects of a kind, in all namespaces.
+    pub(crate) async fn list<K: client::Object>(&self, address: &str) -> Result<Vec<K>, Error> {
+        let scope = Scope { resource: typed::resource_of::<K>(), namespace: String::new() };
+        let options = ListOptions { limit: OBJECTS_MAX as _, ..ListOptions::default() };
+        let page = async { Ok(self.client.objects(address).await?.objects().list(&scope, &options).await?) };
+        with_timeout(address, page).await?.items.iter().map(|item| Ok(typed::decode(item)?)).collect()
     }
 
     async fn state(&self, address: &str) -> State {

@@ -11,10 +11,11 @@
 //! process.
 
 use std::{
+    collections::BTreeSet,
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6, UdpSocket},
     os::fd::AsRawFd,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use async_recursion::async_recursion as boxed;
@@ -27,7 +28,7 @@ use nix::{
 };
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags, CacheInfo};
 use rustix::io::Errno;
-use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, ipproto, sockopt};
+use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, eth, ipproto, sockopt};
 
 /// Why an address could not be added, announced or removed.
 #[derive(Debug, thiserror::Error)]
@@ -55,6 +56,8 @@ pub enum Error {
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 /// Neighbor discovery requires this hop limit, which proves that no router forwarded the packet.
 const HOP_LIMIT: u32 = 255;
+/// The position of the sender's IP address in an Ethernet frame with ARP. Its hardware address precedes it.
+const ARP_SENDER: std::ops::Range<usize> = 28..32;
 
 /// Assigns `address` for `lifetime`, rounded down to whole seconds with a minimum of one. Calling it again
 /// renews the lifetime. The kernel removes an expired address, so a killed process leaves none behind.
@@ -106,6 +109,36 @@ pub async fn remove(address: IpAddr) -> Result<(), Error> {
 /// Checks that `address` can be added, without changing anything.
 pub fn check(address: IpAddr) -> Result<(), Error> {
     link(address).map(drop)
+}
+
+/// Returns the hardware addresses of the other machines on `interface` that claim `address`. Sends an ARP
+/// probe (RFC 5227), which changes no neighbor's cache, and blocks for `wait`.
+pub fn claimants(interface: &str, address: Ipv4Addr, wait: Duration) -> io::Result<BTreeSet<[u8; 6]>> {
+    let links: Vec<(String, LinkAddr)> = getifaddrs()?
+        .filter_map(|entry| Some((entry.interface_name, *entry.address?.as_link_addr()?)))
+        .collect();
+    let (_, link) = links.iter().find(|(name, _)| name == interface).ok_or(io::ErrorKind::NotFound)?;
+    let socket = rustix::net::socket_with(
+        AddressFamily::PACKET,
+        SocketType::RAW,
+        SocketFlags::CLOEXEC,
+        Some(eth::ARP),
+    )?;
+    nix::sys::socket::bind(socket.as_raw_fd(), link)?;
+    let mut frame = gratuitous_arp(link.addr().unwrap_or_default(), address);
+    frame[ARP_SENDER].fill(0);
+    nix::sys::socket::sendto(socket.as_raw_fd(), &frame, link, MsgFlags::MSG_DONTWAIT)?;
+    let (socket, deadline, mut found) = (UdpSocket::from(socket), Instant::now() + wait, BTreeSet::new());
+    socket.set_read_timeout(Some(wait))?;
+    while Instant::now() < deadline
+        && let Ok(length) = socket.recv(&mut frame)
+    {
+        if length == frame.len() && frame[ARP_SENDER] == address.octets() {
+            found.extend(frame[..ARP_SENDER.start].last_chunk::<6>());
+        }
+    }
+    found.retain(|mac| links.iter().all(|(_, own)| own.addr() != Some(*mac)));
+    Ok(found)
 }
 
 /// An address can expire, or lose its interface, between being listed and being deleted.

@@ -13,6 +13,7 @@ mod external;
 mod host_ports;
 mod isolation;
 mod localhost;
+mod probe;
 mod service_cidrs;
 
 use std::{

@@ -9,12 +9,14 @@
 //! | `/containerLogs/{ns}/{pod}/{container}` | a container log, optionally followed |
 //! | `/keptLogs?search={JSON}` | a page of the lines that the [`LogArchive`](crate::LogArchive) finds |
 //! | `/logs/{path}` | a file or a directory of the node's `/var/log` |
+//! | `/diagnosis` | the faults that `kontiki doctor` finds on this machine |
 //! | `/exec/...`, `/attach/...`, `/portForward/...` | an upgraded connection, proxied to the runtime |
 //! | `/pods`, `/stats/summary`, `/metrics`, `/metrics/{resource,cadvisor,probes,node}`, other node components' metrics, `/configz`, `/healthz` | monitoring data |
 
 mod bearer;
 mod cadvisor;
 mod configz;
+mod diagnosis;
 mod in_process;
 pub mod logs;
 mod lookup;

@@ -18,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::{
     bearer::Reviews,
     cadvisor,
+    diagnosis::Diagnosis,
     in_process::StreamHandler,
     logs::{self, LogOptions},
     lookup::{self, Fault},
@@ -39,6 +40,7 @@ pub struct Routes {
     tasks: TaskSet,
     sampler: Sampler,
     reviews: Reviews,
+    diagnosis: Diagnosis,
     revoked: Informer<ConfigMap>,
 }
 
@@ -95,7 +97,8 @@ impl Routes {
         let informers = Informers::new(Arc::clone(shared.client.objects()), tasks.stop_signal().clone());
         let sampler = Sampler::new(shared.clock.now());
         let revoked = informers.select(by_name.within(revocation::NAMESPACE));
-        Self { shared, pods, stream_handler, tasks, sampler, reviews: Reviews::default(), revoked }
+        let (reviews, diagnosis) = Default::default();
+        Self { shared, pods, stream_handler, tasks, sampler, reviews, diagnosis, revoked }
     }
 
     /// Authorizes and handles a request.
@@ -150,6 +153,7 @@ impl Routes {
             ["logs", path @ ..] if get => {
                 node_logs::serve(host_paths::node_logs(&self.shared.options), path).await
             }
+            ["diagnosis"] if get => self.diagnose().await,
             ["keptLogs"] if get => self.retained_logs(&Query::of(request.uri().query())).await,
             ["containerLogs", namespace, pod, container] if get => {
                 let query = Query::of(request.uri().query());
@@ -175,6 +179,10 @@ impl Routes {
         let is_brief = query.get("only_cpu_and_memory") == Some("true");
         let summary = Box::pin(stats::summary(&self.shared, &self.sampler, is_brief)).await;
         Ok(json_response(&summary.map_err(|why| Fault::new(StatusCode::INTERNAL_SERVER_ERROR, why.message))?))
+    }
+
+    async fn diagnose(&self) -> Result<Response<Body>, Fault> {
+        Ok(text(StatusCode::OK, self.diagnosis.run(&self.shared.options.diagnosis_command).await?))
     }
 
     fn list_pods(&self) -> Response<Body> {

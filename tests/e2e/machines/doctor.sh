@@ -36,11 +36,11 @@ faults_on_a_server() {
 	local name=${servers[0]} pods
 	pods=$(k get node n1 --output 'jsonpath={.spec.podCIDR}')
 	on "$name" 'mkdir -p /etc/kontiki/config.yaml.d; echo "tls-sna: example.com" >/etc/kontiki/config.yaml.d/fault.yaml'
-	obstruct "$name" "ip daddr $pods meta length > 1300 drop" 'udp dport 53 drop' 'tcp dport 5000 reject with tcp reset'
+	obstruct "$name" "ip daddr $pods meta length > 1300 drop" 'udp sport 53 drop' 'tcp dport 5000 reject with tcp reset'
 	expect_diagnosis "$name" \
 		config 'tls-sna.*tls-san' \
 		mtu 'pods of n1, but packets of [0-9]+ bytes' \
-		dns 'does not respond' \
+		dns 'does not respond to pods over UDP' \
 		registry '192.168.50.1:5000 is unavailable'
 
 	on "$name" 'rm /etc/kontiki/config.yaml.d/fault.yaml; systemctl --quiet disable kontiki'
@@ -49,6 +49,27 @@ faults_on_a_server() {
 		service 'does not start at boot' \
 		pods 'n1 responds, but its pods are unreachable'
 	on "$name" 'nft delete table inet fault; systemctl --quiet enable kontiki'
+}
+
+# HOOK RULES PATTERN: n2 gets a firewall that drops by default. Both n2 and a healthy server report it as the
+# only finding, and the suggested command fixes it.
+firewall_on_a_node() {
+	on n2 "nft 'table inet fault { chain c { type filter hook $1 priority 0; policy drop; $2; }; }'"
+	expect_diagnosis "${servers[0]}" machines "On n2: .*inet fault. drops $3"
+	expect_diagnosis n2 firewall "On n2: .*inet fault. drops $3"
+	on n2 "$(sed -n 's/^ *\$ //p' "$MACHINES/diagnosis")"
+	expect_diagnosis n2
+	on n2 'nft delete table inet fault'
+}
+
+# A rule that doctor cannot evaluate is found only by the probes from a pod's network namespace.
+obscure_firewall_on_a_server() {
+	local name=${servers[0]}
+	on "$name" "nft 'table inet fault { chain c { type filter hook forward priority 0; ip ttl > 1 drop; }; }'"
+	await "doctor names the rule" prints '^FAIL +pods .*n1 responds.*ip ttl > 1 drop' on "$name" 'kontiki doctor'
+	on "$name" 'kontiki doctor >/dev/null & until ip link show kv-probe &>/dev/null; do sleep 0.05; done; kill -KILL $!'
+	await "a killed doctor leaves no interface" on "$name" '! ip link show kv-probe'
+	on "$name" 'nft delete table inet fault'
 }
 
 # Injects several faults at once, while the API is unreachable.
@@ -98,6 +119,10 @@ chapter_doctor() {
 	for name in "${servers[0]}" n1; do expect_diagnosis "$name"; done
 	book "${servers[0]}" 'sudo kontiki status'
 	faults_on_a_server
+	obscure_firewall_on_a_server
+	firewall_on_a_node forward counter 'traffic from pods'
+	firewall_on_a_node input 'iif lo accept; ct state established,related accept; meta l4proto 1 accept
+		tcp dport { 80, 443, 10250 } accept; udp dport { 4789, 51822 } accept' 'UDP port 53'
 	faults_on_a_node
 	for name in "${servers[0]}" n2; do expect_diagnosis "$name"; done
 	bundle_has_no_secrets

@@ -144,7 +144,9 @@ impl Agent {
         }
         node::check_data_format(&options.data_dir)?;
         program::block_on(async move {
-            let options = node::prepare(options, invitation).await.context("the node cannot join")?;
+            let mut options = node::prepare(options, invitation).await.context("the node cannot join")?;
+            options.diagnosis_command =
+                ["/proc/self/exe", "doctor", "--for-server"].map(str::to_owned).into();
             let stop = program::shutdown_token()?;
             let agent = node::Agent::start(options).await.context("the agent cannot start")?;
             Ok(disk_reserve::hold_during(&data_dir, Role::Agent, agent.run(stop)).await?)

@@ -18,15 +18,22 @@ pub struct Doctor {
     /// secrets
     #[arg(long, value_name = "FILE")]
     bundle: Option<PathBuf>,
+    /// Print this machine's faults as JSON, for `kontiki doctor` on a server
+    #[arg(long, hide = true)]
+    for_server: bool,
 }
 
 impl Doctor {
     pub fn run(self) -> anyhow::Result<()> {
+        if self.for_server {
+            println!("{}", doctor::examine_for_server(super::config::flags()));
+            return Ok(());
+        }
         let report = if let Some(dir) = config::find_local_cluster(self.directory.data_dir.as_deref()) {
             doctor::examine_local(&dir)?
         } else {
             install::require_root()?;
-            doctor::examine(&super::config::flags())
+            doctor::examine(super::config::flags())
         };
         print!("{report}");
         if let Some(file) = self.bundle {

@@ -41,6 +41,13 @@ pub fn source_towards(destination: IpAddr) -> Option<IpAddr> {
     socket.connect((destination, 1)).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
 }
 
+/// Returns the address that the server or node in `data_dir` last used, unless it was never assigned to a
+/// local interface.
+pub fn last_assigned(data_dir: &Path) -> Option<IpAddr> {
+    let record = read_json::<Record>(&data_dir.join(FILE)).ok()??;
+    record.was_local.then_some(record.address)
+}
+
 /// Returns whether the address is assigned to a local interface. Also tests `connect`, because
 /// `ip_nonlocal_bind` lets `bind` succeed for any address.
 pub(super) fn is_local(address: IpAddr) -> bool {

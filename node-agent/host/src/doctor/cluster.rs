@@ -1,6 +1,8 @@
 //! Cluster health checks, from this machine's point of view.
 
-use client::error::chain;
+use std::collections::BTreeMap;
+
+use client::{error::chain, timers::PRESSURE_TRANSITION};
 use kontiki::store::clock::now_unix_ms;
 use operations::{
     http::Error::Refused,
@@ -8,12 +10,13 @@ use operations::{
     upgrade::Phase,
 };
 use serde::Deserialize;
+use serde_json::Value;
 
-use super::{Finding, JOURNAL, Skip, Subject, Verdict, probe};
+use super::{Fault, Finding, JOURNAL, Skip, Subject, Verdict, probe, remote};
 use crate::{
     config::Role,
     service::settings,
-    status::{self, Server, State},
+    status::{self, Node, Server, State},
 };
 
 /// Maximum number of nodes that are reported individually.
@@ -24,52 +27,66 @@ pub(super) fn servers(subject: &Subject) -> Result<Verdict, Skip> {
     if status.servers.is_empty() {
         return Err(Skip::Status { errors: status.errors.clone() });
     }
-    let mut findings: Vec<Finding> = status.servers.iter().filter_map(server_finding).collect();
+    let findings =
+        probe::each(&status.servers, |server| server_finding(subject, status.name_of(server), server));
+    let mut findings: Vec<Finding> = findings.into_iter().flatten().collect();
     if let Some(address) = status.virtual_ip.filter(|_| !status.virtual_ip_answers) {
-        let problem = format!("No server responds at the virtual IP {address}");
-        findings.push(Finding::new(problem, format!("{JOURNAL}   # on the leader, see `kontiki status`")));
+        let leader = status.servers.iter().find_map(|server| server.member.as_ref().filter(|it| it.leads));
+        let name = leader.map(|leader| leader.name.as_str());
+        let remedy = format!("{JOURNAL}   # on the leader, {}", name.unwrap_or("see `kontiki status`"));
+        let finding = Finding::new(format!("No server responds at the virtual IP {address}"), remedy);
+        findings.push(finding.of(Fault::Server).on(name.and_then(|name| subject.other(name))));
     }
     Ok(Verdict::new(format!("{0} of {0} ready", status.servers.len()), findings))
 }
 
-fn server_finding(Server { member, address, state }: &Server) -> Option<Finding> {
-    let name =
-        member.as_ref().map_or_else(|| address.clone(), |member| format!("{} ({address})", member.name));
-    let is_own = address.starts_with("127.0.0.1:");
-    let (problem, remedy) = match state {
+fn server_finding(
+    subject: &Subject,
+    name: &str,
+    Server { member, address, state }: &Server,
+) -> Option<Finding> {
+    let machine = subject.other(name).filter(|_| !address.starts_with("127.0.0.1:"));
+    let (fault, problem, remedy) = match state {
         State::Ready => return None,
         State::NoSpace => (
+            Fault::Server,
             "rejects writes: its store is out of space (alarm NOSPACE)".to_owned(),
-            "df -h   # on that server: free or add disk space, and writes resume; do not delete the store's files".to_owned(),
+            "df -h   # on that server: free or add disk space, and writes resume within seconds; do not delete the \
+             store's files",
         ),
         State::NotReady => (
+            Fault::Server,
             "is not ready: it needs a majority of the servers and a working disk".to_owned(),
-            "kontiki status   # start the stopped servers; if a majority is permanently lost: kontiki restore --from-survivor"
-                .to_owned(),
+            "kontiki status   # start the stopped servers. Only if a majority is permanently lost and powered off: \
+             `kontiki restore --from-survivor` removes them, and loses the writes that the survivor lacks",
         ),
-        State::Unreachable(why) if is_own => (format!("does not respond ({why})"), JOURNAL.to_owned()),
-        State::PeerPortClosed => {
-            let url = member.as_ref().map_or("", |member| member.peer_url.as_str());
-            (
-                format!("does not respond to other servers at {url}"),
-                "nft list ruleset   # on both: open that port".to_owned(),
-            )
+        State::Unreachable(why) if machine.is_none() => {
+            (Fault::Server, format!("does not respond ({why})"), JOURNAL)
         }
+        State::PeerPortClosed => (
+            Fault::Quorum,
+            format!("does not respond to other servers at {}", member.as_ref().map_or("", |it| &it.peer_url)),
+            "kontiki doctor   # on that server; also open the port in any firewall between the servers",
+        ),
         State::WrongClock(why) => (
+            Fault::Validity,
             format!("cannot be used, because a clock is wrong or a certificate has expired ({why})"),
-            "timedatectl set-ntp true   # on both; Kontiki recovers once the clocks are correct".to_owned(),
+            "timedatectl set-ntp true   # on both; Kontiki recovers within a minute once the clocks are correct",
         ),
         State::Untrusted(why) => (
+            Fault::Server,
             format!("rejects this machine's certificate, or has a certificate from another CA ({why})"),
-            "kontiki install --join ADDRESS --token TOKEN   # if the clocks agree".to_owned(),
+            "kontiki install --join ADDRESS --token TOKEN   # if the clocks agree",
         ),
         State::Unreachable(why) => (
-            format!("does not respond ({why}): it is down or blocked by a firewall"),
-            "kontiki doctor   # on that server; if it has moved, here: kontiki install --join ADDRESS".to_owned(),
+            if subject.api().is_ok() { Fault::Server } else { Fault::Quorum },
+            format!("does not respond: {}", address.parse().map_or_else(|_| why.clone(), remote::cause)),
+            "kontiki doctor   # on that server; if it has moved, here: kontiki install --join ADDRESS",
         ),
     };
-    let server = if is_own { format!("This machine's server {name}") } else { format!("The server {name}") };
-    Some(Finding::new(format!("{server} {problem}"), remedy))
+    let whose = if machine.is_none() { "This machine's" } else { "The" };
+    let server = if name != address { format!("{name} ({address})") } else { address.clone() };
+    Some(Finding::new(format!("{whose} server {server} {problem}"), remedy).of(fault).on(machine))
 }
 
 pub(super) fn settings(subject: &Subject) -> Result<Verdict, Skip> {
@@ -90,29 +107,74 @@ pub(super) fn nodes(subject: &Subject) -> Result<Verdict, Skip> {
     let status = subject.status()?;
     let nodes = status.nodes.as_ref().ok_or_else(|| Skip::Status { errors: status.errors.clone() })?;
     let is_own = |name: &str| subject.node.as_ref().is_some_and(|own| own.name == name);
-    let mut findings = Vec::new();
-    for node in nodes.iter().filter(|node| subject.config.has(Role::Server) || is_own(&node.name)) {
-        let name = &node.name;
-        if !node.ready {
-            let remedy = match subject.local {
-                Some(_) => JOURNAL.to_owned(),
-                None => format!(
-                    "kontiki doctor   # on {name}; if it is permanently lost: kubectl delete node {name}"
-                ),
-            };
-            findings.push(Finding::new(format!("The node {name} is not ready"), remedy));
-        } else if !node.pressures.is_empty() {
-            let problem =
-                format!("The node {name} has {} and is evicting pods", node.pressures.join(" and "));
-            findings.push(Finding::new(problem, format!("kubectl describe node {name}")));
-        }
-    }
-    if findings.len() > NODE_FINDINGS_MAX {
-        let more = findings.split_off(NODE_FINDINGS_MAX - 1).len();
+    let mut unhealthy: Vec<&Node> =
+        nodes.iter().filter(|node| !node.ready || !node.pressures.is_empty()).collect();
+    unhealthy.retain(|node| subject.config.has(Role::Server) || is_own(&node.name));
+    let more = unhealthy.split_off(unhealthy.len().min(NODE_FINDINGS_MAX)).len();
+    let mut findings =
+        probe::each(&unhealthy, |node| node_finding(subject, node).on(subject.other(&node.name)));
+    if more > 0 {
         findings.push(Finding::new(format!("{more} more nodes are not healthy"), "kubectl get nodes"));
     }
     let ready = nodes.iter().filter(|node| node.ready).count();
     Ok(Verdict::new(format!("{ready} of {} ready", nodes.len()), findings))
+}
+
+fn node_finding(subject: &Subject, node: &Node) -> Finding {
+    let name = &node.name;
+    if node.ready {
+        let configured =
+            subject.node.as_ref().and_then(|own| own.eviction_pressure_transition_period.clone());
+        let period = configured.unwrap_or_else(|| format!("{} minutes", PRESSURE_TRANSITION.as_secs() / 60));
+        let problem = format!(
+            "The node {name} has {}, so it evicts pods and admits no new ones. If the shortage is over, wait: \
+             the condition clears after {period}",
+            node.pressures.join(" and ")
+        );
+        return Finding::new(problem, format!("kubectl describe node {name}")).of(Fault::Pressure);
+    }
+    let probed = || node.agent().filter(|_| subject.local.is_none()).map(remote::cause);
+    let cause = node.reason.clone().or_else(probed).map(|cause| format!(": {cause}")).unwrap_or_default();
+    let remedy = match subject.local {
+        Some(_) => JOURNAL.to_owned(),
+        None => format!(
+            "kontiki doctor   # on {name}. Only if it is permanently lost: `kubectl delete node {name}` removes it"
+        ),
+    };
+    Finding::new(format!("The node {name} is not ready{cause}"), remedy).of(Fault::Node)
+}
+
+/// Warns about mixed versions, which are supported during an upgrade.
+pub(super) fn versions(subject: &Subject) -> Result<Verdict, Skip> {
+    subject.api()?;
+    let (status, access) = (subject.status()?, subject.access()?);
+    let mut servers: Vec<&Server> = status.servers.iter().collect();
+    servers.retain(|server| server.state.is_serving());
+    let servers = probe::each(&servers, |server| {
+        let response = probe::wait(access.get::<Value>(&server.address, "/version")).ok()?.ok()?;
+        Some((format!("server {}", status.name_of(server)), response["gitVersion"].as_str()?.to_owned()))
+    });
+    let nodes =
+        status.nodes.iter().flatten().map(|node| (format!("node {}", node.name), node.version.clone()));
+    Ok(compare_versions(servers.into_iter().flatten().chain(nodes)))
+}
+
+/// Takes machines with their Kubernetes version strings, and ignores those that do not run Kontiki.
+fn compare_versions(machines: impl Iterator<Item = (String, String)>) -> Verdict {
+    let mut by_version: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (machine, version) in machines {
+        if let Some((_, version)) = version.split_once("kontiki") {
+            by_version.entry(version.to_owned()).or_default().push(machine);
+        }
+    }
+    let versions = by_version.iter().map(|(version, machines)| {
+        let (named, rest) = machines.split_at(machines.len().min(NODE_FINDINGS_MAX));
+        let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+        format!("{version} on {}{more}", named.join(", "))
+    });
+    let mixed = format!("Machines run different versions: {}", versions.collect::<Vec<_>>().join("; "));
+    let warnings = Vec::from_iter((by_version.len() > 1).then_some(mixed));
+    Verdict { warnings, ..Verdict::new(by_version.into_keys().next().unwrap_or_default(), None) }
 }
 
 pub(super) fn backups(subject: &Subject) -> Result<Verdict, Skip> {
@@ -129,7 +191,7 @@ pub(super) fn backups(subject: &Subject) -> Result<Verdict, Skip> {
     let schedule = if backup.interval_s == 0 { "; there is no schedule" } else { "" };
     Ok(Verdict::new(
         format!("{last}{schedule}"),
-        problem.map(|problem| Finding::new(problem, "kontiki backup now")),
+        problem.map(|problem| Finding::new(problem, "kontiki backup now").of(Fault::Backup)),
     ))
 }
 
@@ -195,4 +257,23 @@ pub(super) fn warnings(Problems { problems, more }: Problems) -> Verdict {
     let more =
         more.then(|| "More problems: kubectl get --raw '/kontiki/v1/overview?namespace=NAME'".to_owned());
     Verdict { warnings: lines.chain(more).collect(), ..Verdict::new("no problems", None) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mixed_versions_are_a_warning() {
+        let compare = |node: &str| {
+            let all = [("server a", "v1.37.0+kontiki0.2.0"), ("node a", node), ("node kubelet", "v1.36.1")];
+            let verdict =
+                compare_versions(all.into_iter().map(|(name, version)| (name.into(), version.into())));
+            assert!(verdict.findings.is_empty());
+            verdict.warnings.concat()
+        };
+        assert_eq!(compare("v1.37.0-kontiki0.2.0"), "");
+        let mixed = "Machines run different versions: 0.1.0 on node a; 0.2.0 on server a";
+        assert_eq!(compare("v1.37.0-kontiki0.1.0"), mixed);
+    }
 }

@@ -17,11 +17,13 @@ pub(super) fn check(subject: &Subject) -> Result<Verdict, Skip> {
         .find_map(|role| identity::diagnose(&subject.config.data_dir(role)));
     let finding = local.or_else(|| verify_with_cluster(subject)).map(|mismatch| {
         let remedy = if matches!(mismatch, Mismatch::OtherCluster(_)) {
-            "kontiki restore LOCATION --key-file FILE   # on a server"
+            "kontiki install --join ADDRESS   # if the address is wrong. Otherwise, on a server: \
+             `kontiki restore LOCATION --key-file FILE`, which replaces the cluster that runs there"
         } else if matches!(mismatch, Mismatch::ReplacedCluster(_)) {
-            "kontiki reset-server --join ADDRESS --token TOKEN   # on each old server"
+            "kontiki reset-server --join ADDRESS --token TOKEN   # on each old server; sets its store aside"
         } else {
-            "kontiki adopt   # only if the other machine is permanently shut down"
+            "kontiki adopt   # only if the other machine is permanently shut down. On a clone: \
+             `kontiki uninstall --force`, which removes the copy"
         };
         Finding::new(mismatch.to_string(), remedy)
     });

@@ -2,7 +2,11 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Write as _},
+    io::{
+        self,
+        ErrorKind::{NotFound, StorageFull, Unsupported},
+        Write as _,
+    },
     path::Path,
     time::{Duration, Instant},
 };
@@ -13,11 +17,11 @@ use kontiki::{PodEncryption, store::clock::now_unix_ms};
 use operations::{files::failed, pki::Pki};
 use rustix::fs::{Mode, OFlags, statvfs};
 
-use super::{Finding, JOURNAL, Skip, Subject, Verdict, probe};
+use super::{Fault, Finding, JOURNAL, Skip, Subject, Verdict, probe};
 use crate::{
     config::{self, Role},
     install,
-    service::{UNIT, node_client},
+    service::{self, UNIT, node_client},
 };
 
 /// Minimum free disk space: twice the threshold below which the store rejects writes.
@@ -29,6 +33,8 @@ const SYNCS: usize = 15;
 /// Maximum acceptable fsync latency. Every API write waits for an fsync, and the store's heartbeat interval
 /// is 100 ms.
 const SYNC_MAX: Duration = Duration::from_millis(100);
+/// A CPU quota below this many milliseconds per second starves the service.
+const CPU_QUOTA_MS_MIN: u32 = 100;
 /// Exercises the nftables features that the pod and Service rules require.
 const NFT_PROBE: &str = "add table inet t; add chain inet t c { type nat hook postrouting priority 100; }; \
                          add rule inet t c ct state new fib saddr type local masquerade";
@@ -154,7 +160,7 @@ pub(super) fn modules(subject: &Subject) -> Result<Verdict, Skip> {
 }
 
 pub(super) fn disk_space(subject: &Subject) -> Result<Verdict, Skip> {
-    let (mut observed, mut findings) = (Vec::new(), Vec::new());
+    let (mut observed, mut findings, mut disks) = (Vec::new(), Vec::new(), Vec::new());
     for role in subject.config.roles() {
         let wanted = subject.config.data_dir(role);
         let dir = wanted.ancestors().find(|dir| dir.exists()).unwrap_or(&wanted);
@@ -168,23 +174,31 @@ pub(super) fn disk_space(subject: &Subject) -> Result<Verdict, Skip> {
             thresholds.map(|(_, text)| text.as_str()),
         );
         observed.push(format!("{} MiB free in {dir}", free >> 20));
+        // Report a disk that both roles share only once.
+        if !findings.is_empty() && disks.contains(&disk.f_fsid) {
+            continue;
+        }
+        disks.push(disk.f_fsid);
         if free < needed {
             let problem = format!(
                 "Only {} MiB are free in {dir}, and the {role} needs {} MiB",
                 free >> 20,
                 needed >> 20
             );
-            findings.push(Finding::new(
-                problem,
-                format!("du -xh -d 3 $(findmnt -no TARGET -T {dir}) | sort -h | tail"),
-            ));
+            findings.push(
+                Finding::new(problem, format!("du -xh -d 3 $(findmnt -no TARGET -T {dir}) | sort -h | tail"))
+                    .of(Fault::Disk),
+            );
         }
         if disk.f_files > 0 && disk.f_favail < FREE_INODES_MIN {
             let problem = format!("Only {} inodes are free in {dir}", disk.f_favail);
-            findings.push(Finding::new(
-                problem,
-                format!("du -x --inodes -d 3 $(findmnt -no TARGET -T {dir}) | sort -n | tail"),
-            ));
+            findings.push(
+                Finding::new(
+                    problem,
+                    format!("du -x --inodes -d 3 $(findmnt -no TARGET -T {dir}) | sort -n | tail"),
+                )
+                .of(Fault::Disk),
+            );
         }
     }
     observed.dedup();
@@ -202,18 +216,52 @@ fn needed_bytes<'a>(size: u64, eviction_thresholds: impl Iterator<Item = &'a str
         .fold(FREE_BYTES_MIN, u64::max)
 }
 
+pub(super) fn disk_write(subject: &Subject) -> Result<Verdict, Skip> {
+    subject.has_cluster()?;
+    let finding =
+        subject.config.roles().into_iter().find_map(|role| unwritable(&subject.config.data_dir(role)));
+    Ok(Verdict::new("the data directories are writable", finding))
+}
+
+/// Updates a directory's access time. A child process does that, because a write to a frozen file system
+/// cannot be interrupted, and would keep this process from exiting.
+fn unwritable(dir: &Path) -> Option<Finding> {
+    let dir = dir.to_string_lossy();
+    let mount = format!("$(findmnt -no TARGET -T {dir})");
+    let finding = match probe::run(&["touch", "-a", "-c", &dir]) {
+        Err(probe::Error::CommandTimeout { .. }) => Finding::new(
+            format!("Writes to {dir} hang: its file system is frozen, or its disk does not respond"),
+            format!("fsfreeze --unfreeze {mount}   # unless a snapshot is in progress; see also dmesg"),
+        ),
+        Err(probe::Error::Exit { stderr }) => Finding::new(
+            format!("Cannot write to {dir}: {}", stderr.rsplit(": ").next().unwrap_or_default()),
+            format!(
+                "dmesg --level err,warn | tail   # if the disk has no errors: mount -o remount,rw {mount}"
+            ),
+        ),
+        Ok(_) | Err(_) => return None,
+    };
+    Some(finding.of(Fault::Disk))
+}
+
 pub(super) fn disk_speed(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has_cluster().and(subject.has(Role::Server))?;
     let path = subject.config.data_dir(Role::Server);
+    if unwritable(&path).is_some() {
+        return Err(Skip::Unwritable);
+    }
     let dir = path.display();
     let median = match median_sync(&path) {
         Ok(median) => median,
-        Err(why) if matches!(why.kind(), io::ErrorKind::Unsupported | io::ErrorKind::NotFound) => {
+        Err(why) if matches!(why.kind(), Unsupported | NotFound | StorageFull) => {
             return Err(failed("create a temporary file in", &path)(why).into());
         }
         Err(why) => {
             let remedy = format!("findmnt -T {dir}; dmesg --level err,warn | tail");
-            return Ok(Verdict::new("", [Finding::new(format!("Cannot write to {dir}: {why}"), remedy)]));
+            return Ok(Verdict::new(
+                "",
+                [Finding::new(format!("Cannot write to {dir}: {why}"), remedy).of(Fault::Disk)],
+            ));
         }
     };
     let observed = format!("a synced write in {dir} takes {median:.1?}");
@@ -281,12 +329,14 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, Skip> {
     }
     let (now, mut ends) = (i64::try_from(now_unix_ms() / 1000).unwrap_or(i64::MAX), Vec::new());
     for (file, mut remedy) in files {
+        let mut fault = None;
         let problem = match fs::read(&file).map(|pem| Validity::of(&pem)) {
             Err(why) => Some(format!("cannot be read: {why}")),
             Ok(None) => Some("is damaged".to_owned()),
             Ok(Some(validity)) => {
                 ends.push(validity.until_s);
                 if now < validity.from_s {
+                    fault = Some(Fault::Validity);
                     "timedatectl set-ntp true".clone_into(&mut remedy);
                 } else if now >= validity.until_s && remedy == ROTATE {
                     // Rotation connects to the API server, which requires a valid CA.
@@ -300,9 +350,10 @@ pub(super) fn certificates(subject: &Subject) -> Result<Verdict, Skip> {
                 validity.check(now).err().map(|why| why.to_string())
             }
         };
-        findings.extend(
-            problem.map(|why| Finding::new(format!("The certificate {} {why}", file.display()), remedy)),
-        );
+        findings.extend(problem.map(|why| Finding {
+            fault,
+            ..Finding::new(format!("The certificate {} {why}", file.display()), remedy)
+        }));
     }
     if findings.is_empty() {
         let unusable = subject.node.as_ref().and_then(|node| node_client(node).err()).map(|why| chain(&why));
@@ -323,20 +374,50 @@ pub(super) fn service(subject: &Subject) -> Result<Verdict, Skip> {
     subject.installed()?;
     let mut findings = Vec::new();
     // A failure of `systemctl` is not a finding, because another service manager may be running Kontiki.
-    if let Ok(unit) = probe::run(&["systemctl", "show", "--property=ActiveState,UnitFileState", UNIT]) {
-        let has = |wanted: &str| unit.lines().any(|line| line == wanted);
-        if has("UnitFileState=disabled") {
-            findings.push(Finding::new("The service does not start at boot", "systemctl enable kontiki"));
-        }
-        if !has("UnitFileState=") && (has("ActiveState=inactive") || has("ActiveState=failed")) {
-            findings.push(Finding::new("The service is stopped", "systemctl start kontiki"));
-            return Ok(Verdict::new("", findings));
-        }
+    let properties = "--property=ActiveState,UnitFileState,FreezerState,MainPID,CPUQuotaPerSecUSec";
+    let unit = probe::run(&["systemctl", "show", properties, UNIT]).unwrap_or_default();
+    if unit.lines().any(|line| line == "UnitFileState=disabled") {
+        findings.push(Finding::new("The service does not start at boot", "systemctl enable kontiki"));
+    }
+    let supervisor = unit.lines().find_map(|line| line.strip_prefix("MainPID=")?.parse().ok());
+    let pids = Role::ALL.into_iter().filter_map(service::pid).chain(supervisor);
+    let paused: Vec<u32> =
+        pids.filter(|pid| read(&format!("/proc/{pid}/status")).contains("State:\tT")).collect();
+    if let Some(finding) = halt(&unit, &paused) {
+        findings.push(finding.of(Fault::Stopped));
+        return Ok(Verdict::new("", findings));
     }
     let roles = &subject.status()?.roles;
-    findings.extend(roles.iter().filter_map(|of| Some(Finding::new(of.problem.as_ref()?, JOURNAL))));
+    findings.extend(roles.iter().filter_map(|of| {
+        let mut problem = of.problem.clone()?;
+        if of.role == Role::Agent && subject.node.is_none() {
+            let dir = subject.config.data_dir(of.role);
+            problem +=
+                &format!(". If it has joined before, check that the disk of {} is mounted", dir.display());
+        }
+        Some(Finding::new(problem, JOURNAL).of(if of.pid.is_some() { Fault::Unready } else { Fault::Exited }))
+    }));
     let observed: Vec<String> = roles.iter().map(|of| format!("the {} is ready", of.role)).collect();
     Ok(Verdict::new(observed.join(", "), findings))
+}
+
+/// Reports a service that does not run, given its unit's properties and the processes that a signal has paused.
+fn halt(unit: &str, paused: &[u32]) -> Option<Finding> {
+    let has = |wanted: &str| unit.lines().any(|line| line == wanted);
+    if !has("UnitFileState=") && (has("ActiveState=inactive") || has("ActiveState=failed")) {
+        return Some(Finding::new("The service is stopped", "systemctl start kontiki"));
+    }
+    if has("FreezerState=frozen") {
+        return Some(Finding::new("The service is frozen", "systemctl thaw kontiki"));
+    }
+    let quota = unit.lines().find_map(|line| line.strip_prefix("CPUQuotaPerSecUSec=")?.strip_suffix("ms"));
+    if let Some(ms) = quota.filter(|ms| ms.parse::<u32>().is_ok_and(|ms| ms < CPU_QUOTA_MS_MIN)) {
+        let problem = format!("The service's CPU quota is only {ms} ms per second");
+        return Some(Finding::new(problem, "systemctl set-property kontiki CPUQuota="));
+    }
+    let pids = paused.iter().map(u32::to_string).collect::<Vec<_>>().join(" ");
+    (!paused.is_empty())
+        .then(|| Finding::new("The service is paused by a signal", format!("kill -CONT {pids}")))
 }
 
 fn has_wireguard(subject: &Subject) -> bool {
@@ -358,6 +439,21 @@ mod tests {
         let needed = |thresholds: &[&str]| needed_bytes(100 << 30, thresholds.iter().copied());
         assert_eq!(needed(&["10%", "15%"]), 15 << 30);
         assert_eq!(needed(&["100%", "0%", "1Gi"]), FREE_BYTES_MIN);
+    }
+
+    #[test]
+    fn a_stopped_frozen_or_paused_service_is_resumed_with_the_matching_command() {
+        for (unit, paused, expected) in [
+            ("ActiveState=active\nFreezerState=running", &[][..], None),
+            ("ActiveState=inactive\nUnitFileState=", &[], None),
+            ("ActiveState=failed\nUnitFileState=enabled", &[], Some("systemctl start kontiki")),
+            ("ActiveState=active\nFreezerState=frozen", &[], Some("systemctl thaw kontiki")),
+            ("CPUQuotaPerSecUSec=10ms", &[], Some("systemctl set-property kontiki CPUQuota=")),
+            ("CPUQuotaPerSecUSec=500ms", &[], None),
+            ("ActiveState=active", &[7, 8], Some("kill -CONT 7 8")),
+        ] {
+            assert_eq!(halt(unit, paused).map(|finding| finding.remedy).as_deref(), expected, "{unit}");
+        }
     }
 
     #[test]

@@ -3,30 +3,45 @@
 //! ```text
 //!   machine   kernel, cgroups, programs, ports, disks, certificates, the service
 //!   identity  cloned disks, and a different cluster at the same address
-//!   network   firewall, clock, pods on other nodes, MTU, DNS, registries
-//!   cluster   servers, settings, nodes, backups, upgrade, rotation, the problems in the overview
+//!   interface the link, the address, duplicates of it, routes
+//!   firewall  rules and kernel settings that drop the cluster's traffic
+//!   paths     DNS, the API and other pods, as a pod reaches them; MTU
+//!   ingress   the ingress proxy
+//!   network   clock, registries
+//!   remote    the causes of faults on other machines
+//!   finding   which findings follow from others
+//!   cluster   servers, settings, nodes, versions, backups, upgrade, rotation, the problems in the overview
 //!   volumes   missing data, the trash
 //!   local     adaptations for a `kontiki up` cluster
 //!   probe     commands, HTTP requests and pings with timeouts
 //!   bundle    a support bundle with secrets redacted
 //! ```
 //!
-//! Checks never modify the machine or the cluster. Checks that need the API are skipped while it is down.
+//! Checks leave no change on the machine or in the cluster. Checks that need the API are skipped while it is
+//! down.
+//!
 //! Each check runs on its own thread, which is abandoned on timeout, because I/O on a hung disk cannot be
 //! canceled.
 
 mod bundle;
 mod cluster;
+mod finding;
+mod firewall;
 mod identity;
+mod ingress;
+mod interface;
 mod local;
 mod machine;
 mod network;
+mod paths;
 mod probe;
+mod remote;
 mod server_data;
 mod volumes;
 
 use std::{
     fmt, io,
+    net::IpAddr,
     path::Path,
     sync::{Arc, OnceLock, mpsc},
     thread,
@@ -34,7 +49,8 @@ use std::{
 };
 
 pub use bundle::write_bundle;
-use client::error::chain;
+use client::{Object, error::chain};
+use finding::{Fault, Finding};
 
 use crate::{
     config::{self, Config, Flags, Role},
@@ -44,6 +60,8 @@ use crate::{
 
 /// Timeout for each check. All checks run concurrently.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(45);
+/// Timeout for reading the configuration and the agent's options. It is part of the checks' timeout.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
 /// The command that shows why a process has failed.
 const JOURNAL: &str = "journalctl --unit kontiki --lines 50";
 /// The command that restarts the server and the agent. Containers keep running.
@@ -80,8 +98,14 @@ enum Skip {
     NoBackup,
     #[error("no server reports its time")]
     NoServerTime,
-    #[error("no other node is ready")]
-    NoOtherNode,
+    #[error("this machine has not used an address yet")]
+    NoAddress,
+    #[error("the ingress proxy has nothing to serve")]
+    NoIngress,
+    #[error("the disk is not writable")]
+    Unwritable,
+    #[error(transparent)]
+    Pod(#[from] ::network::pod::Error),
     #[error("no pods on other nodes are reachable")]
     NoPodReached,
     #[error("{summary}")]
@@ -117,33 +141,53 @@ const CHECKS: &[(&str, Check)] = &[
     ("programs", machine::programs),
     ("modules", machine::modules),
     ("disk-space", machine::disk_space),
+    ("disk-write", machine::disk_write),
     ("disk-speed", machine::disk_speed),
     ("ports", machine::ports),
-    ("firewall", network::firewall),
+    ("interface", interface::check),
+    ("firewall", firewall::check),
     ("clock", network::clock),
     ("certificates", machine::certificates),
     ("server-data", server_data::check),
     ("service", machine::service),
+    ("machines", remote::machines),
     ("servers", cluster::servers),
     ("settings", cluster::settings),
     ("nodes", cluster::nodes),
     ("volumes", volumes::missing),
     ("trash", volumes::trash),
     ("restic", volumes::restic),
-    ("pods", network::pods),
-    ("mtu", network::mtu),
-    ("dns", network::dns),
+    ("pods", paths::pods),
+    ("mtu", paths::mtu),
+    ("dns", paths::dns),
+    ("ingress", ingress::check),
     ("registry", network::registry),
     ("backups", cluster::backups),
     ("protection", volumes::protection),
     ("upgrade-key", machine::upgrade_key),
+    ("versions", cluster::versions),
     ("upgrade", cluster::upgrade),
     ("rotation", cluster::rotation),
     ("overview", cluster::overview),
 ];
 
-/// The results of all checks, displayed as one line per check and two per finding. The alternate form,
-/// `{:#}`, omits warnings, which can quote container output.
+/// The checks that an agent runs for a server. They must not include `machines`, which would ask other agents.
+const RELAYED: [&str; 11] = [
+    "disk-space",
+    "disk-write",
+    "interface",
+    "firewall",
+    "clock",
+    "server-data",
+    "service",
+    "pods",
+    "mtu",
+    "dns",
+    "ingress",
+];
+
+/// The results of all checks, displayed as one line per check and two per cause. The alternate form,
+/// `{:#}`, includes the findings that follow from a cause, and omits warnings, which can quote container output.
 pub struct Report {
     subject: Arc<Subject>,
     checks: Vec<(&'static str, Result<Verdict, Skip>)>,
@@ -151,10 +195,37 @@ pub struct Report {
 
 /// Runs all checks. `flags` defines the valid configuration keys. Requires root, and blocks the calling
 /// thread.
-pub fn examine(flags: &Flags) -> Report {
-    let subject = Arc::new(Subject::load(flags));
-    let checks = run(&subject, CHECKS, CHECK_TIMEOUT);
-    Report { subject, checks }
+pub fn examine(flags: Flags) -> Report {
+    load_and_run(flags, CHECKS, CHECK_TIMEOUT)
+}
+
+/// Returns the causes of this machine's own faults as JSON, for `kontiki doctor` on a server.
+pub fn examine_for_server(flags: Flags) -> String {
+    let checks: Vec<_> = CHECKS.iter().copied().filter(|(name, _)| RELAYED.contains(name)).collect();
+    let report = load_and_run(flags, &checks, remote::CHECK_TIMEOUT);
+    let causes =
+        report.folded().into_iter().filter(|(_, _, cause)| cause.is_none() && report.subject.is_installed);
+    let relayed = causes.filter_map(|(_, Finding { problem, fault, machine, .. }, _)| {
+        let fault = fault.filter(|fault| *fault != Fault::Timeout && machine.is_none())?;
+        Some(remote::Relayed { problem: problem.clone(), fault })
+    });
+    serde_json::to_string(&relayed.collect::<Vec<_>>()).unwrap_or_default()
+}
+
+fn load_and_run(flags: Flags, checks: &[(&'static str, Check)], bound: Duration) -> Report {
+    let started_at = Instant::now();
+    let Ok(subject) = start(move || Subject::load(&flags)).recv_timeout(LOAD_TIMEOUT) else {
+        let problem = "Reading the configuration or a data directory hangs: its disk does not respond";
+        let finding = Finding::new(problem, "findmnt; dmesg --level err,warn | tail").of(Fault::Disk);
+        let subject =
+            Subject { is_installed: true, name: operations::join::hostname(), ..Subject::default() };
+        return Report {
+            subject: Arc::new(subject),
+            checks: vec![("disk-write", Ok(Verdict::new("", [finding])))],
+        };
+    };
+    let subject = Arc::new(subject);
+    Report { checks: run(&subject, checks, bound.saturating_sub(started_at.elapsed())), subject }
 }
 
 /// Runs all checks against the `kontiki up` cluster in `data_dir`. Blocks the calling thread.
@@ -169,36 +240,58 @@ pub fn examine_local(data_dir: &Path) -> Result<Report, crate::local::Error> {
 }
 
 impl Report {
-    /// Returns the number of findings, excluding warnings.
+    /// Returns the number of findings, excluding warnings and those that follow from others.
     pub fn findings(&self) -> usize {
-        self.checks.iter().filter_map(|(_, verdict)| verdict.as_ref().ok()).map(|of| of.findings.len()).sum()
+        self.folded().iter().filter(|(_, _, cause)| cause.is_none()).count()
+    }
+
+    /// Returns each finding with the name of its check, and that of the check whose finding explains it.
+    fn folded(&self) -> Vec<(&'static str, &Finding, Option<&'static str>)> {
+        let verdicts = self.checks.iter().filter_map(|(name, verdict)| Some((*name, verdict.as_ref().ok()?)));
+        let (names, findings): (Vec<&str>, Vec<&Finding>) =
+            verdicts.flat_map(|(name, verdict)| verdict.findings.iter().map(move |it| (name, it))).unzip();
+        let causes = finding::causes(&findings).into_iter().enumerate();
+        causes.map(|(at, cause)| (names[at], findings[at], cause.map(|cause| names[cause]))).collect()
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (folded, own) = (self.folded(), &self.subject.name);
         for (name, verdict) in &self.checks {
-            match verdict {
-                Err(why) => writeln!(f, "skip  {name:<14}{}", chain(why))?,
-                Ok(verdict) if verdict.findings.is_empty() && !verdict.warnings.is_empty() => {
-                    if !f.alternate() {
-                        for warning in &verdict.warnings {
-                            writeln!(f, "warn  {name:<14}{}", warning.replace(char::is_control, " "))?;
-                        }
+            let mut findings: Vec<_> = folded.iter().filter(|(check, ..)| check == name).collect();
+            let cause = findings.iter().find_map(|(_, _, cause)| *cause);
+            findings.retain(|(_, _, cause)| cause.is_none() || f.alternate());
+            match (verdict, cause) {
+                (Err(why), _) => writeln!(f, "skip  {name:<14}{}", chain(why))?,
+                _ if !findings.is_empty() => {
+                    for (_, Finding { problem, remedy, machine, fault }, _) in findings {
+                        let is_named = machine.is_some() || fault.is_none() || own.is_empty();
+                        let place = if is_named { String::new() } else { format!("On {own}: ") };
+                        writeln!(f, "FAIL  {name:<14}{place}{problem}.\n{:<20}$ {remedy}", "")?;
                     }
                 }
-                Ok(verdict) if verdict.findings.is_empty() => {
+                (_, Some(cause)) => writeln!(f, "skip  {name:<14}fails as a result of `{cause}`")?,
+                (Ok(verdict), None) if verdict.warnings.is_empty() => {
                     writeln!(f, "ok    {name:<14}{}", verdict.observed)?
                 }
-                Ok(verdict) => {
-                    for Finding { problem, remedy } in &verdict.findings {
-                        writeln!(f, "FAIL  {name:<14}{problem}.\n{:<20}$ {remedy}", "")?;
+                (Ok(_), None) if f.alternate() => {}
+                (Ok(verdict), None) => {
+                    for warning in &verdict.warnings {
+                        writeln!(f, "warn  {name:<14}{}", warning.replace(char::is_control, " "))?;
                     }
                 }
             }
         }
         Ok(())
     }
+}
+
+/// Runs `work` on a thread that can be abandoned. If the thread cannot be spawned, the channel is closed.
+fn start<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> mpsc::Receiver<T> {
+    let (sender, receiver) = mpsc::sync_channel(1);
+    let _ = thread::Builder::new().spawn(move || sender.send(work()).is_ok());
+    receiver
 }
 
 fn run(
@@ -209,16 +302,17 @@ fn run(
     let deadline = Instant::now() + bound;
     let mut started = Vec::new();
     for &(name, check) in checks {
-        let (subject, (sender, receiver)) = (Arc::clone(subject), mpsc::sync_channel(1));
-        // If the thread cannot be spawned, the sender is dropped and the check is reported as timed out.
-        let _ = thread::Builder::new().spawn(move || sender.send(check(&subject)).is_ok());
-        started.push((name, receiver));
+        let subject = Arc::clone(subject);
+        started.push((name, start(move || check(&subject))));
     }
     let late = || {
         let problem = format!(
-            "The check has not finished within {bound:?}: a disk may be hung, or the machine is overloaded"
+            "The check has not finished within {bound:.0?}: a disk may be hung, or the machine is overloaded"
         );
-        Ok(Verdict::new("", [Finding::new(problem, "uptime; dmesg --level err,warn | tail")]))
+        Ok(Verdict::new(
+            "",
+            [Finding::new(problem, "uptime; dmesg --level err,warn | tail").of(Fault::Timeout)],
+        ))
     };
     let mut verdicts = Vec::new();
     for (name, receiver) in started {
@@ -243,27 +337,11 @@ impl Verdict {
     }
 }
 
-struct Finding {
-    /// One sentence, without the trailing period.
-    problem: String,
-    /// A command that fixes the problem or, if manual work is needed, shows its cause.
-    remedy: String,
-}
-
-impl Finding {
-    fn new(problem: impl AsRef<str>, remedy: impl Into<String>) -> Self {
-        // Sanitize the text, because part of it may come from another machine.
-        let mut problem = problem.as_ref().trim().replace('\n', "; ").replace(char::is_control, " ");
-        if let Some(first) = problem.get_mut(..1) {
-            first.make_ascii_uppercase();
-        }
-        Self { problem, remedy: remedy.into() }
-    }
-}
-
 /// The machine under examination, and state that the checks share.
 #[derive(Default)]
 struct Subject {
+    /// The name of an installed machine's server and node.
+    name: String,
     config: Config,
     /// The error from loading or validating the configuration.
     config_error: Option<config::Error>,
@@ -272,7 +350,7 @@ struct Subject {
     /// The agent's options, available once the node has joined.
     node: Option<node::Options>,
     status: OnceLock<Result<Status, Arc<Skip>>>,
-    paths: OnceLock<Result<Vec<network::PodPath>, Arc<Skip>>>,
+    paths: OnceLock<Result<paths::Paths, Arc<Skip>>>,
 }
 
 impl Subject {
@@ -287,7 +365,19 @@ impl Subject {
         };
         let is_installed = Path::new(config::FILE).exists();
         let node = service::node_options(&config).ok().filter(|_| is_installed && config.has(Role::Agent));
-        Self { config, config_error, is_installed, node, ..Self::default() }
+        let name = node.as_ref().map_or_else(|| config.name(), |node| node.name.clone());
+        Self { name, config, config_error, is_installed, node, ..Self::default() }
+    }
+
+    /// Returns `name`, unless it is this machine's.
+    fn other<'a>(&self, name: &'a str) -> Option<&'a str> {
+        (name != self.name).then_some(name)
+    }
+
+    /// The address at which the others reach this machine, unless that is translated.
+    fn address(&self) -> Option<IpAddr> {
+        let mut dirs = self.config.roles().into_iter().map(|role| self.config.data_dir(role));
+        dirs.find_map(|dir| operations::join::address::last_assigned(&dir)).filter(|it| !it.is_loopback())
     }
 
     fn installed(&self) -> Result<(), Skip> {
@@ -320,6 +410,10 @@ impl Subject {
             Some(local) => Ok(probe::wait(status::of_local(local.layout.root()))?.map_err(Box::new)?),
             None => Ok(probe::wait(status::of_machine(&self.config))?),
         })
+    }
+
+    fn list<K: Object>(&self) -> Result<Vec<K>, Skip> {
+        Ok(probe::wait(self.access()?.list(self.api()?))??)
     }
 
     /// The address of a server that is ready.
@@ -358,6 +452,19 @@ mod tests {
         let expected = "warn  overview      Pod a/b crashes. Last words\nwarn  overview      More problems";
         assert!(report.to_string().starts_with(expected), "{report}");
         assert_eq!((report.findings(), format!("{report:#}")), (0, String::new()));
+    }
+
+    #[test]
+    fn a_symptom_is_folded_into_its_cause_except_in_the_bundle() {
+        let verdict = |problem, fault| Ok(Verdict::new("", [Finding::new(problem, "fix").of(fault)]));
+        let checks =
+            vec![("service", verdict("stopped", Fault::Stopped)), ("dns", verdict("silent", Fault::Path))];
+        let report =
+            Report { checks, subject: Arc::new(Subject { name: "n1".into(), ..Subject::default() }) };
+        let expected = "FAIL  service       On n1: Stopped.\n                    $ fix\n\
+                        skip  dns           fails as a result of `service`\n";
+        assert_eq!((report.findings(), report.to_string().as_str()), (1, expected));
+        assert!(format!("{report:#}").contains("Silent"));
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! Blocking probes with timeouts: commands, HTTP requests and datagrams.
+//! Blocking probes with timeouts: commands, HTTP requests, connections and datagrams.
 
 use std::{
-    io,
-    net::{IpAddr, UdpSocket},
+    io::{self, Read as _, Write as _},
+    net::{self, IpAddr, SocketAddr, UdpSocket},
     process::Stdio,
     sync::Arc,
     thread,
@@ -12,6 +12,7 @@ use std::{
 use http::Uri;
 use http_client::{Response, Stream, tls::Trust};
 use rustix::net::{AddressFamily, SocketType, ipproto, socket};
+use serde_json::Value;
 use tokio::{net::TcpStream, process::Command, runtime::Builder, time::timeout};
 use tokio_rustls::{
     TlsConnector,
@@ -20,16 +21,24 @@ use tokio_rustls::{
 
 use crate::install::SERVICE_PATH;
 
+/// Maximum number of nodes, and of registries, to probe.
+pub(super) const TARGETS_MAX: usize = 16;
+/// Size of a ping that is below any link's MTU.
+pub(super) const PING_BYTES: usize = 84;
 /// Timeout for an external command.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout for an HTTP request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 /// Maximum response body size. Only the status and headers are used.
 const BODY_BYTES_MAX: usize = 4096;
 /// Number of times a datagram is sent before it is considered lost.
 const ATTEMPTS: usize = 3;
 /// Timeout for each attempt. Linux limits ICMP errors to one per second.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1100);
+/// Timeout for a TCP connection. It allows for two retransmissions.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(3300);
+/// How long to collect ARP replies. They come from the local link.
+const ARP_WAIT: Duration = Duration::from_millis(300);
 /// Maximum size of an IP datagram.
 const DATAGRAM_BYTES_MAX: usize = 65_535;
 
@@ -56,12 +65,42 @@ pub(super) enum Error {
     Exit { stderr: String },
 }
 
+/// The outcome of connecting to a TCP port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Contact {
+    Open,
+    Refused,
+    Silent,
+}
+
+/// The outcome of a DNS query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lookup {
+    Found,
+    Missing,
+    Failed,
+    Silent,
+}
+
 pub(super) fn wait<T>(future: impl Future<Output = T>) -> Result<T, Error> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(Box::pin(future));
     // Do not wait for background tasks: a name lookup may still be blocked on a DNS server.
     runtime.shutdown_background();
     Ok(done)
+}
+
+pub(super) fn within<T>(limit: Duration, future: impl Future<Output = T>) -> Result<T, Error> {
+    let future = Box::pin(future);
+    wait(async { timeout(limit, future).await })?.map_err(|_| Error::Timeout)
+}
+
+/// Runs two probes concurrently.
+pub(super) fn both<A: Send, B>(first: impl FnOnce() -> A + Send, second: impl FnOnce() -> B) -> (A, B) {
+    thread::scope(|scope| {
+        let (first, second) = (scope.spawn(first), second());
+        (first.join().expect("a probe does not panic"), second)
+    })
 }
 
 /// Probes all items concurrently, so that timeouts do not add up. Returns the results in input order.
@@ -111,8 +150,66 @@ pub(super) fn get(url: &Uri, path: &str) -> Result<Response, Error> {
             .await
             .map_err(|why| Error::Exchange(why.into()))
     };
-    let fetch = Box::pin(fetch);
-    wait(async { timeout(REQUEST_TIMEOUT, fetch).await })?.map_err(|_| Error::Timeout)?
+    within(REQUEST_TIMEOUT, fetch)?
+}
+
+/// Runs `ip -json` and returns the first object in its output.
+pub(super) fn ip(arguments: &[&str]) -> Option<Value> {
+    let output = run(&[&["ip", "-json"][..], arguments].concat()).ok()?;
+    api::json::from_str::<Vec<Value>>(&output).ok()?.into_iter().next()
+}
+
+pub(super) fn is_on_link(address: IpAddr) -> bool {
+    ip(&["route", "get", &address.to_string()]).is_some_and(|route| route["gateway"].is_null())
+}
+
+/// Returns the MAC addresses of the other machines on `interface` that claim an IPv4 address. With IPv6, the
+/// kernel rejects a duplicate.
+pub(super) fn claimants(interface: &str, address: IpAddr) -> Vec<String> {
+    let IpAddr::V4(address) = address else { return Vec::new() };
+    let found = network::announce::claimants(interface, address, ARP_WAIT).unwrap_or_default();
+    found.iter().map(|mac| mac.map(|byte| format!("{byte:02x}")).join(":")).collect()
+}
+
+pub(super) fn contact(address: SocketAddr) -> Contact {
+    match net::TcpStream::connect_timeout(&address, CONNECT_TIMEOUT) {
+        Ok(_) => Contact::Open,
+        Err(why) if why.kind() == io::ErrorKind::ConnectionRefused => Contact::Refused,
+        Err(_) => Contact::Silent,
+    }
+}
+
+/// Asks `server` for the addresses of `name` in the server's IP family.
+pub(super) fn lookup(server: IpAddr, name: &str, over_tcp: bool) -> Lookup {
+    // An RFC 1035 query: an ID, the "recursion desired" flag, and one A or AAAA question of class IN.
+    let mut query = vec![b'K', b'T', 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    for label in name.split('.').filter(|label| !label.is_empty()) {
+        query.push(u8::try_from(label.len()).unwrap_or(u8::MAX));
+        query.extend_from_slice(label.as_bytes());
+    }
+    query.extend_from_slice(&[0, 0, if server.is_ipv4() { 1 } else { 28 }, 0, 1]);
+    let response = if over_tcp {
+        net::TcpStream::connect_timeout(&(server, 53).into(), CONNECT_TIMEOUT).and_then(|mut stream| {
+            // Over TCP, two bytes of length precede each message.
+            let (length, mut start) = (u16::try_from(query.len()).unwrap_or(u16::MAX), [0; 2 + 12]);
+            stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+            stream.write_all(&[&length.to_be_bytes()[..], &query].concat())?;
+            stream.read_exact(&mut start).map(|()| Some(start[2..].to_vec()))
+        })
+    } else {
+        UdpSocket::bind(if server.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).and_then(|socket| {
+            exchange(&socket, (server, 53), &query, |_, response| response.starts_with(b"KT"))
+        })
+    };
+    match response.ok().flatten().as_deref() {
+        Some([_, _, _, code, _, _, _, answers, ..]) => match (code & 0xf, answers) {
+            (0, 1..) => Lookup::Found,
+            // The response codes NOERROR and NXDOMAIN.
+            (0 | 3, _) => Lookup::Missing,
+            _ => Lookup::Failed,
+        },
+        _ => Lookup::Silent,
+    }
 }
 
 /// Whether an ICMP echo request of `bytes` bytes, including headers, arrives. A "destination unreachable"
@@ -136,7 +233,7 @@ pub(super) fn ping(to: IpAddr, via: IpAddr, bytes: usize) -> io::Result<bool> {
 }
 
 /// Sends a datagram, with retries, and returns the first matching response.
-pub(super) fn exchange(
+fn exchange(
     socket: &UdpSocket,
     to: (IpAddr, u16),
     request: &[u8],

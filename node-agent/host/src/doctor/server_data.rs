@@ -8,11 +8,12 @@ use operations::{
     lineage::{self, Start},
 };
 
-use super::{Finding, Skip, Subject, Verdict, probe};
+use super::{Fault, Finding, Skip, Subject, Verdict, probe};
 use crate::{config::Role, install::LEFT};
 
-const RESET: &str = "kontiki reset-server --join ADDRESS --token TOKEN";
-const RESTORE: &str = "kontiki restore LOCATION --key-file FILE";
+const RESET: &str = "kontiki reset-server --join ADDRESS --token TOKEN   # sets this server's store aside, and replaces its member";
+const RESTORE: &str = "`kontiki restore LOCATION --key-file FILE`, which loses the changes since the backup";
+const MOUNT: &str = "mount --all && systemctl restart --no-block kontiki   # if its disk is not mounted";
 
 pub(super) fn check(subject: &Subject) -> Result<Verdict, Skip> {
     subject.has_cluster().and(subject.has(Role::Server))?;
@@ -31,7 +32,7 @@ pub(super) fn check(subject: &Subject) -> Result<Verdict, Skip> {
         };
         findings.extend(examine(&dir, &dir.join("pki"), has_peers)?.or_else(removed));
     }
-    Ok(Verdict::new("nothing is missing", findings))
+    Ok(Verdict::new("nothing is missing", findings.into_iter().map(|finding| finding.of(Fault::Disk))))
 }
 
 /// Whether this machine's server is down and missing from the store's member list. False if that list is
@@ -53,19 +54,23 @@ fn examine(dir: &Path, keys: &Path, has_peers: bool) -> Result<Option<Finding>, 
         return Ok(Some(Finding::new(chain(&why), RESET)));
     }
     if let Ok(detail) = std::fs::read_to_string(lineage::store_layout(dir).damage_marker()) {
-        let remedy = format!("{RESET}   # if no other server is left: kontiki restore");
+        let remedy = format!("{RESET}. Only if no other server is left: {RESTORE}");
         return Ok(Some(Finding::new(format!("This server's store is unusable: {}", detail.trim()), remedy)));
     }
     Ok(match lineage::decide(dir, has_peers) {
         Err(lineage::Error::File(why)) => return Err(why.into()),
-        Err(why) => Some(Finding::new(chain(&why), format!("{RESTORE}   # if no other server is left"))),
+        Err(why) => {
+            Some(Finding::new(chain(&why), format!("{MOUNT}. Only if no server has the data: {RESTORE}")))
+        }
         Ok(Start::Found) => None,
         Ok(Start::Join(_)) => Some(Finding::new(
             format!(
                 "{} has no store, and needs a majority of the other servers to get the data",
                 dir.display()
             ),
-            format!("{RESET}   # if they are running and this persists; if they are lost: kontiki restore"),
+            format!(
+                "{MOUNT}. Otherwise start the other servers, and if this persists: {RESET}. Only if they are lost: {RESTORE}"
+            ),
         )),
         Ok(Start::Resume(peers)) => {
             let peers: Vec<String> = peers.into_iter().collect();
@@ -73,7 +78,7 @@ fn examine(dir: &Path, keys: &Path, has_peers: bool) -> Result<Option<Finding>, 
                 Finding::new(
                     "TLS with the other servers fails: this server has missed a CA rotation, for \
                      example because its disk was reverted",
-                    format!("{RESET}   # if the clocks agree, and the cluster works without this server"),
+                    format!("{RESET}; only if the clocks agree, and the cluster works without this server"),
                 )
             })
         }

@@ -24,9 +24,12 @@ pub(super) fn missing(subject: &Subject) -> Result<Verdict, Skip> {
         Finding::new(
             format!(
                 "Pods cannot start because the data of local volumes is missing on the node {name}: {volumes}. Mount their disk, \
-                 or run `kontiki volume restore {volumes}` on a server{caveat}"
+                 or restore them{caveat}"
             ),
-            format!("kubectl annotate pv {volumes} {CREATED_ON}-   # only if the data is lost: starts with empty volumes"),
+            format!(
+                "kontiki volume restore {volumes}   # on a server. Only if there is no backup: \
+                 `kubectl annotate pv {volumes} {CREATED_ON}-` gives up the data, and starts with empty volumes"
+            ),
         )
     });
     Ok(Verdict::new("no data is reported missing", findings))
@@ -63,7 +66,7 @@ pub(super) fn trash(subject: &Subject) -> Result<Verdict, Skip> {
         let name = &entry.name;
         Finding::new(
             format!("The volume {name} is held in the trash: a backup replaced it, or its deletion does not match its last use"),
-            format!("kontiki volume recover {name}   # or, to erase it: kontiki volume purge {name}"),
+            format!("kontiki volume recover {name}   # or, to erase it permanently: kontiki volume purge {name}"),
         )
     });
     Ok(Verdict::new(

@@ -107,6 +107,12 @@ pub fn gateway(cidr: &IpNet) -> Option<IpAddr> {
     nth(cidr, GATEWAY)
 }
 
+/// Returns the address after the last one for pods. Pods have host routes, so it is usable even though it is
+/// the broadcast address of an IPv4 CIDR.
+pub fn spare(cidr: &IpNet) -> Option<IpAddr> {
+    nth(cidr, hosts(cidr))
+}
+
 /// One past the last usable offset; the last address of an IPv4 network is its broadcast address.
 fn hosts(cidr: &IpNet) -> u128 {
     let bits = (cidr.max_prefix_len() - cidr.prefix_len()).min(HOST_BITS_MAX);

@@ -17,7 +17,7 @@ use rtnetlink::{Handle, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use super::error::{Error, Result};
 use super::ipam::gateway;
 use super::options::{Options, fnv1a};
-use super::{routes, thread};
+use super::{Probe, routes, thread};
 use crate::{Family, forwarding};
 
 /// The interface name inside the pod.
@@ -172,6 +172,38 @@ pub async fn connect(
         (options.clone(), host_end(id), addresses.to_vec(), cidrs.to_vec());
     thread::run(None, move |handle| async move { route(&handle, &options, &host, &addresses, &cidrs).await })
         .await
+}
+
+/// Connects a [`Probe`] like a pod, and returns `false` if another is connected. Unlike a pod's, its veth pair
+/// is created in `namespace`, so it can never outlive that. `host` is the node's namespace.
+pub async fn connect_probe(
+    options: &Options,
+    namespace: &Path,
+    host: File,
+    address: IpAddr,
+    cidr: IpNet,
+    mtu: Option<u32>,
+) -> Result<bool> {
+    let is_moved = thread::run(Some(namespace), move |handle| async move {
+        let pod = pod_end("probe");
+        create_veth(&handle, Probe::INTERFACE, &pod, mtu).await?;
+        configure_pod(&handle, &pod, &[address], gateway(&cidr).as_slice()).await?;
+        let index = require(&handle, Probe::INTERFACE).await?;
+        let moved = LinkUnspec::new_with_index(index).setns_by_fd(host.as_raw_fd()).build();
+        let exists = -rustix::io::Errno::EXIST.raw_os_error();
+        match handle.link().set(moved).execute().await {
+            Err(rtnetlink::Error::NetlinkError(message)) if message.raw_code() == exists => Ok(false),
+            moved => moved.map(|()| true).map_err(Error::netlink("moving an interface to the node")),
+        }
+    });
+    if !is_moved.await? {
+        return Ok(false);
+    }
+    let options = options.clone();
+    thread::run(None, move |handle| async move {
+        route(&handle, &options, Probe::INTERFACE, &[address], &[cidr]).await.map(|()| true)
+    })
+    .await
 }
 
 /// Brings up a pod's loopback interface.

@@ -16,6 +16,7 @@ pub(crate) mod links;
 mod nft;
 mod options;
 mod peers;
+mod probe;
 pub(crate) mod routes;
 mod table;
 mod thread;
@@ -33,8 +34,11 @@ use tracing::warn;
 
 pub use built_in::BuiltIn;
 pub use error::{Error, Result};
+pub use ipam::gateway;
+pub use links::HOST_END_PREFIX;
 pub use options::{Cni, Options};
 pub use peers::{Encapsulation, Peer};
+pub use probe::Probe;
 pub use vxlan::PORT as VXLAN_PORT;
 pub use wireguard::{PORT as WIREGUARD_PORT, WireGuard};
 

@@ -56,6 +56,16 @@ pub async fn refuse_unused(cidrs: Vec<IpNet>, metric: u32) -> Result<()> {
     .await
 }
 
+/// Returns the CIDRs that were last passed to [`refuse_unused`] with this `metric`, by any process.
+pub async fn own_cidrs(metric: u32) -> Result<Vec<IpNet>> {
+    thread::run(None, move |handle| async move {
+        let mut routes = ours(&handle, LOCAL_PROTOCOL).await?;
+        routes.retain(|route| route.attributes.contains(&RouteAttribute::Priority(metric)));
+        Ok(routes.iter().filter_map(destination).collect())
+    })
+    .await
+}
+
 fn local(to: IpNet) -> Result<RouteMessageBuilder<IpAddr>> {
     RouteMessageBuilder::<IpAddr>::new()
         .protocol(RouteProtocol::from(LOCAL_PROTOCOL))

@@ -10,7 +10,10 @@ use super::{
     rules::{Chain, Direction, Element, Family, Kind, Ports, Rule, RuleSet, Set},
 };
 pub use crate::nftables::removal;
-use crate::{nftables::Transaction, pod::links::bridge_group};
+use crate::{
+    nftables::Transaction,
+    pod::{Probe, links::bridge_group},
+};
 
 /// Returns a transaction that changes the kernel's rules from `before` to `after`, or an empty string if they
 /// are equal. `before` is `None` if the kernel's state is unknown.
@@ -30,7 +33,7 @@ pub fn transaction(options: &Options, before: Option<&RuleSet>, after: &RuleSet)
 /// cluster DNS and the ingress proxy are treated as pods. The proxy's traffic is filtered after its SNAT.
 ///
 /// All traffic of unknown pods is dropped. These are new pods, and pods that still run after a force
-/// deletion.
+/// deletion. A [`Probe`] counts as a pod that no policy selects.
 ///
 /// On a CNI plugin's bridge, link-local, multicast and broadcast packets cannot be attributed to pods, so
 /// they are dropped. Neighbor discovery is always allowed, like ARP.
@@ -38,7 +41,7 @@ fn skeleton(
     Options { table, interface_group: group, dns_address: dns, proxy_user: user, .. }: &Options,
 ) -> String {
     let (ip, family) = (Family::of(*dns).nft(), if dns.is_ipv4() { 4 } else { 6 });
-    let bridges = bridge_group(*group);
+    let (bridges, probe) = (bridge_group(*group), Probe::INTERFACE);
     format!(
         "table inet {table} {{
 \tset pods-4 {{ typeof ip daddr; }}
@@ -60,10 +63,10 @@ fn skeleton(
 \tchain forward {{
 \t\ttype filter hook forward priority filter + 10; policy accept;
 \t\tiifgroup {bridges} oifgroup {bridges} jump bridged
-\t\tiifgroup {group} ip saddr != @pods-4 drop
-\t\tiifgroup {group} ip6 saddr != @pods-6 drop
-\t\toifgroup {group} ip daddr != @pods-4 drop
-\t\toifgroup {group} ip6 daddr != @pods-6 drop
+\t\tiifgroup {group} iifname != \"{probe}\" ip saddr != @pods-4 drop
+\t\tiifgroup {group} iifname != \"{probe}\" ip6 saddr != @pods-6 drop
+\t\toifgroup {group} oifname != \"{probe}\" ip daddr != @pods-4 drop
+\t\toifgroup {group} oifname != \"{probe}\" ip6 daddr != @pods-6 drop
 \t\tct direction reply accept
 \t\tct state related accept
 \t\tip saddr . ip daddr @itself-4 accept
@@ -96,7 +99,7 @@ fn skeleton(
 \tchain dns {{
 \t\ttype filter hook input priority filter + 10; policy accept;
 \t\t{ip} daddr != {dns} accept
-\t\tiifgroup {group} {ip} saddr != @pods-{family} drop
+\t\tiifgroup {group} iifname != \"{probe}\" {ip} saddr != @pods-{family} drop
 \t\t{ip} saddr vmap @egress-{family}
 \t}}
 }}

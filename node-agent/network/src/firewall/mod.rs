@@ -3,9 +3,13 @@
 //! A packet must pass every table in the kernel, so our rules cannot allow what another program drops. We
 //! never modify another program's rules; we only inform the administrator.
 
+mod trace;
+
 use std::process::{Command, Stdio};
 
 use ipnet::IpNet;
+
+pub use trace::{Dropped, Endpoint, Packet, Route, trace};
 
 /// The traffic that firewalls must allow.
 #[derive(Clone, Debug)]
@@ -32,15 +36,20 @@ const LISTINGS: [&[&str]; 3] =
 /// Returns the firewalls in the calling thread's network namespace that drop required traffic. This call
 /// blocks.
 pub fn obstacles(needs: &Needs) -> Vec<Blocker> {
+    detect(&list(), needs)
+}
+
+/// Lists the nftables and iptables rules of the calling thread's network namespace. This call blocks.
+pub fn list() -> String {
     let outputs = LISTINGS.iter().filter_map(|command| {
         let output = Command::new(command[0]).args(&command[1..]).stdin(Stdio::null()).output().ok()?;
         Some(String::from_utf8_lossy(&output.stdout).into_owned())
     });
-    detect(&outputs.collect::<String>(), needs)
+    outputs.collect()
 }
 
 /// Detects firewalls in a rule listing. A CIDR counts as allowed if any of the firewall's rules mentions it.
-fn detect(rules: &str, needs: &Needs) -> Vec<Blocker> {
+pub fn detect(rules: &str, needs: &Needs) -> Vec<Blocker> {
     let lines = with_chains(rules);
     let closed = |is_its: &dyn Fn(&Line<'_>) -> bool| -> Vec<IpNet> {
         let its: Vec<_> = lines.iter().filter(|line| is_its(line)).collect();
@@ -69,7 +78,7 @@ fn detect(rules: &str, needs: &Needs) -> Vec<Blocker> {
     let mut commands = Vec::new();
     for range in closed(&|line| line.chain == "DOCKER-USER").into_iter().filter(|_| !is_open) {
         let is_six = range.addr().is_ipv6();
-        if lines.iter().any(|line| line.is_six == is_six && line.drops_forwarded()) {
+        if lines.iter().any(|line| (line.family == "ip6") == is_six && line.drops_forwarded()) {
             let program = if is_six { "ip6tables" } else { "iptables" };
             commands.extend(
                 ["-s", "-d"].map(|side| format!("{program} -I DOCKER-USER {side} {range} -j ACCEPT")),
@@ -85,7 +94,8 @@ fn detect(rules: &str, needs: &Needs) -> Vec<Blocker> {
 /// A line of a rule listing, with its table and chain.
 #[derive(Clone, Copy, Default)]
 struct Line<'a> {
-    is_six: bool,
+    is_iptables: bool,
+    family: &'a str,
     table: &'a str,
     chain: &'a str,
     text: &'a str,
@@ -93,8 +103,11 @@ struct Line<'a> {
 
 impl Line<'_> {
     fn drops_forwarded(&self) -> bool {
-        self.chain == "FORWARD"
-            && (self.text.starts_with(":FORWARD DROP") || self.text.ends_with("policy drop;"))
+        self.chain == "FORWARD" && self.has_drop_policy()
+    }
+
+    fn has_drop_policy(&self) -> bool {
+        self.text.starts_with(':') && self.text.contains(" DROP ") || self.text.ends_with("policy drop;")
     }
 }
 
@@ -104,10 +117,14 @@ fn with_chains(rules: &str) -> Vec<Line<'_>> {
     let place = |text| {
         line.text = str::trim(text);
         match line.text.split(' ').take(4).collect::<Vec<_>>()[..] {
-            ["table", family, table, ..] => line = Line { is_six: family == "ip6", table, chain: "", ..line },
-            ["#", "Generated", "by", program] => {
-                line = Line { is_six: program.starts_with("ip6"), ..Line::default() }
+            ["table", family, table, ..] => {
+                line = Line { is_iptables: false, family, table, chain: "", ..line }
             }
+            ["#", "Generated", "by", program] => {
+                let family = if program.starts_with("ip6") { "ip6" } else { "ip" };
+                line = Line { is_iptables: true, family, ..Line::default() }
+            }
+            [table] if table.starts_with('*') => (line.table, line.chain) = (&table[1..], ""),
             ["chain" | "-A", chain, ..] => line.chain = chain,
             [first, ..] if first.starts_with(':') => line.chain = &first[1..],
             _ => {}
