@@ -3,6 +3,7 @@
 use std::{
     future::Future,
     path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -23,6 +24,8 @@ const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
 /// How long an idle thread of the blocking pool lives. The threads take turns, so with tokio's default of
 /// 10 s, a few tasks per second keep dozens alive after a burst, each with its stack and allocator cache.
 const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);
+
+static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 
 /// Why a binary could not start.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +62,11 @@ pub fn read_config<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
     api::json::from_slice(&text).map_err(|source| Error::Config { path: path.to_owned(), source })
 }
 
+/// Whether any thread or task has panicked since logging started.
+pub fn has_panicked() -> bool {
+    HAS_PANICKED.load(Ordering::Relaxed)
+}
+
 /// Starts logging to standard error, filtered by `RUST_LOG`.
 pub fn start_log() {
     start_log_at(&format!("info,{}", store::RAFT_LOG_FILTER), false);
@@ -74,6 +82,11 @@ pub fn start_log_at(filter: &str, json: bool) {
         eprintln!("logging is disabled: {error}");
         return;
     }
+    let log_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        HAS_PANICKED.store(true, Ordering::Relaxed);
+        log_panic(panic);
+    }));
     #[cfg(feature = "monitoring")]
     match traces::Options::from_variables(&|name| std::env::var(name).ok()) {
         Ok(Some(options)) if !json => return start_log_with_traces(filter, options),

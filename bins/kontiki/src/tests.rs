@@ -119,11 +119,19 @@ fn the_help_of_install_and_restore_shows_a_dozen_flags() {
     }
 }
 
-/// Systemd units, and other versions during an upgrade or a rollback, run these commands.
+/// Systemd units, release scripts, and other versions during an upgrade or a rollback, run these commands.
 #[cfg(target_os = "linux")]
 #[test]
 fn the_commands_that_other_versions_run_are_accepted() {
-    for line in ["run", "version", "config check", "agent --server https://a", "store --data-dir a"] {
+    for line in [
+        "run",
+        "version",
+        "config check",
+        "agent --server https://a",
+        "store --data-dir a",
+        "leave --server a",
+        "release sign a --key-file b",
+    ] {
         let words = std::iter::once("kontiki").chain(line.split(' '));
         assert!(Cli::command().try_get_matches_from(words).is_ok(), "{line}");
     }

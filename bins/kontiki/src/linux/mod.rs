@@ -99,7 +99,7 @@ pub fn run(command: Command) -> anyhow::Result<()> {
 /// Runs this process as a child of a node or of `kontiki run`, if it was started as one.
 pub fn run_as_child() -> Option<ExitCode> {
     node::run_subprocess(kontiki::program::start_log)
-        .or_else(|| run::supervised_role().map(run::run_supervised).map(crate::exit_code))
+        .or_else(|| run::supervised_role().map(run::run_supervised))
         .or_else(|| run::run_keeper().map(crate::exit_code))
 }
 

@@ -21,7 +21,8 @@ pub enum Release {
         /// Binary to sign; the signature is written to BINARY.minisig
         binary: PathBuf,
         /// Secret key file
-        #[arg(long, value_name = "FILE")]
+        // The alias lets one release script call both this binary and version 0.1.
+        #[arg(long, alias = "key-file", value_name = "FILE")]
         secret_key: PathBuf,
     },
 }

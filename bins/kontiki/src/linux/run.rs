@@ -1,5 +1,7 @@
 //! `kontiki run`, and the entry point of its child processes.
 
+use std::process::ExitCode;
+
 use clap::{Args, Parser as _};
 use host::{
     config::Role,
@@ -10,6 +12,9 @@ use kontiki::program;
 
 use super::config;
 use crate::{Cli, Command};
+
+/// The exit status of a Rust program whose main thread panics.
+const PANIC_STATUS: u8 = 101;
 
 /// Run the server and agent configured in /etc/kontiki/config.yaml; this is the main process of
 /// kontiki.service.
@@ -54,7 +59,15 @@ fn role_with_arguments(expected: fn(Role) -> [&'static str; 2]) -> Option<Role> 
 }
 
 /// Runs the server or the agent with flags derived from the configuration file.
-pub fn run_supervised(role: Role) -> anyhow::Result<()> {
+pub fn run_supervised(role: Role) -> ExitCode {
+    let outcome = run_role(role);
+    // The panic of an essential task arrives here as an error, but must count as a crash during an upgrade.
+    let is_crash = outcome.is_err() && program::has_panicked();
+    let code = crate::exit_code(outcome);
+    if is_crash { PANIC_STATUS.into() } else { code }
+}
+
+fn run_role(role: Role) -> anyhow::Result<()> {
     host::upgrade::become_keeper_if_needed(role)?;
     let lock = Lock::take(role.as_str())?;
     let run = || -> anyhow::Result<()> {
