@@ -71,6 +71,9 @@ fn run_role(role: Role) -> anyhow::Result<()> {
     host::upgrade::become_keeper_if_needed(role)?;
     let lock = Lock::take(role.as_str())?;
     let run = || -> anyhow::Result<()> {
+        if let Err(why) = install::refresh_defaults(role).map_err(anyhow::Error::from) {
+            program::print_error(&format!("cannot update the default name: {why:#}\n"));
+        }
         let (flags, values) = service::prepare_child(role, &config::flags())?;
         let words = ["kontiki", role.as_str()].into_iter().chain(flags.iter().map(String::as_str));
         match Cli::try_parse_from(words)?.command {

@@ -10,7 +10,10 @@ use operations::files::{remove, write_private};
 use serde_json::Value;
 
 use super::{Error, edited_config, is_new};
-use crate::config::{self, Config};
+use crate::{
+    config::{self, Config, Role},
+    service,
+};
 
 /// The provisional keys, with their values.
 pub(super) const FILE: &str = "/etc/kontiki/.provisional.yaml";
@@ -27,16 +30,22 @@ pub fn record(derived: &Config) -> Result<(), Error> {
 }
 
 /// Sets a provisional name to the current host name or, if the machine has a cluster, makes all keys final.
-pub(crate) fn refresh(config: &mut Config) -> Result<(), Error> {
-    let (mut derived, name) = (provisional(config)?, operations::join::hostname());
-    if !is_new(config) && Path::new(FILE).exists() {
+/// The service calls this before it starts `role`.
+pub fn refresh(role: Role) -> Result<(), Error> {
+    // The caller loads the configuration next, and reports its errors.
+    let Ok(config) = Config::load() else { return Ok(()) };
+    // A running `kontiki install` has just derived the defaults, and may be writing the files.
+    if role != service::settings::main_role(&config) || service::lock_holder("install").is_some() {
+        return Ok(());
+    }
+    let (mut derived, name) = (provisional(&config)?, operations::join::hostname());
+    if !is_new(&config) && Path::new(FILE).exists() {
         return record(&derived);
     }
     if derived.text("name").is_some_and(|old| old != name) {
-        derived.set("name", name.as_str());
+        derived.set("name", name);
         write_private(config::FILE.as_ref(), edited_config(&derived)?.as_bytes())?;
         record(&derived)?;
-        config.set("name", name);
     }
     Ok(())
 }

@@ -19,8 +19,7 @@ use std::{
 
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
-pub use defaults::record as record_defaults;
-pub(crate) use defaults::refresh as refresh_defaults;
+pub use defaults::{record as record_defaults, refresh as refresh_defaults};
 pub use error::{Error, PreflightError};
 use k8s_openapi::api::core::v1::Node;
 pub(crate) use kubeconfig::issue as issue_kubeconfig;

@@ -27,10 +27,10 @@ use rustix::{
 };
 use serde_json::Value;
 
-use super::{Error, health, lock, settings};
+use super::{Error, health, settings};
 use crate::{
     config::{self, Config, Flags, Role, SERVER_USER},
-    data_dir, install, restore,
+    data_dir, restore,
 };
 
 /// The default `listen-etcd` address of an installed server, used by commands such as `kontiki store snapshot`.
@@ -45,13 +45,6 @@ const SERVER_POLL: Duration = Duration::from_millis(250);
 pub fn prepare_child(role: Role, flags: &Flags) -> Result<(Vec<String>, settings::Values), Error> {
     let mut config = Config::load()?;
     flags.check(&config)?;
-    // A running `kontiki install` has just derived the defaults, and may be writing the files.
-    if role == settings::main_role(&config)
-        && lock::holder("install").is_none()
-        && let Err(why) = install::refresh_defaults(&mut config)
-    {
-        program::print_error(&format!("cannot update the default name: {}\n", chain(&why)));
-    }
     match role {
         Role::Server => claim_for_server(&config)?,
         Role::Agent => prepare_agent(&mut config)?,

@@ -80,7 +80,7 @@ pub(crate) fn kill_children() {
 }
 
 /// Returns the other process that is running a subcommand.
-pub(super) fn holder(subcommand: &str) -> Option<Pid> {
+pub(crate) fn holder(subcommand: &str) -> Option<Pid> {
     let file = File::open(path(subcommand)).ok()?;
     fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok()??.pid
 }

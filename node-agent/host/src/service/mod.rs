@@ -29,7 +29,7 @@ use futures::future::BoxFuture;
 pub(crate) use health::node_options;
 pub use health::{ProbeError, Unhealthy, health, node_client};
 pub use lock::{Lock, last_error, pid};
-pub(crate) use lock::{forget_errors, kill_children, started};
+pub(crate) use lock::{forget_errors, holder as lock_holder, kill_children, started};
 use sd_notify::NotifyState;
 pub use store::use_installed_store;
 pub(crate) use supervisor::STABLE;

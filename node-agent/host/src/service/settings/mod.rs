@@ -220,7 +220,7 @@ fn pending_invitation(own: &Config) -> Option<Invitation> {
     ["joined.json", "store", "left"].iter().all(|name| !dir.join(name).exists()).then_some(invitation)
 }
 
-pub(super) fn main_role(config: &Config) -> Role {
+pub(crate) fn main_role(config: &Config) -> Role {
     if config.has(Role::Server) { Role::Server } else { Role::Agent }
 }
 
