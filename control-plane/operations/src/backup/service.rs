@@ -19,8 +19,9 @@ use crate::files::write_json;
 /// Minimum delay between startup and the first scheduled backup, so that a crash-looping server does not
 /// replace its good backups.
 const FIRST_WAIT: Duration = Duration::from_secs(60);
-/// Retry delay after a failed scheduled backup, capped at the backup interval.
-const RETRY: Duration = Duration::from_secs(300);
+/// Backoff after a failed scheduled backup, capped at the backup interval. It starts low, because a failure is
+/// reported until the next attempt, even if its cause was brief.
+const RETRY: retry::Policy = retry::Policy::exact(Duration::from_secs(15), Duration::from_secs(300));
 /// Caps the interval at one year, so that adding it to an instant cannot overflow.
 const INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// Timeout for a quorum to confirm that this server is up to date.
@@ -94,7 +95,7 @@ impl Service {
         }
         let last = self.status.lock().0.last.as_ref().map(|last| last.unix_ms);
         let mut due = Instant::now() + first_wait(last, now_unix_ms(), interval);
-        let mut peers = self.job.peer_urls();
+        let (mut peers, mut backoff) = (self.job.peer_urls(), RETRY.backoff());
         loop {
             sleep_until(due.min(Instant::now() + FIRST_WAIT)).await;
             let current = self.job.peer_urls();
@@ -103,8 +104,13 @@ impl Service {
                 continue;
             }
             peers = current;
-            let succeeded = self.back_up().await.is_ok();
-            due = Instant::now() + if succeeded { interval } else { interval.min(RETRY) };
+            let delay = if self.back_up().await.is_ok() {
+                backoff.reset();
+                interval
+            } else {
+                interval.min(backoff.next_delay())
+            };
+            due = Instant::now() + delay;
         }
     }
 
