@@ -28,7 +28,9 @@ pod() {
 		  volumes: [${4:+{name: data, persistentVolumeClaim: {claimName: $4\}\}}]}}
 	END
 }
-writer='exec 9>/data/lock; flock -n 9 || touch /data/shared; touch /data/$HOSTNAME; exec sleep inf'
+# The lines of pods that write at the same time alternate.
+writer='while :; do echo $HOSTNAME >>/data/log; sleep 1; done'
+writers() { k exec early -- sh -c 'uniq /data/log | xargs'; }
 
 # Checks that a new pod on n2 reaches the pod on n1 that has been running since before the backup.
 check_nodes() {
@@ -76,15 +78,15 @@ on s1 'kontiki config set pod-encryption=wireguard'
 "$machine" address n1 192.168.50.31
 on n1 'systemctl start kontiki'
 join n2
-await "late runs" k exec late -- ls /data/late
+await "late runs" k exec late -- grep late /data/log
 await "n1 has its address" expect "the certified address" "$(address n1)" certified n1
 for name in n1 n2; do await "$name encrypts" is_encrypted $name; done
 
 say "the first restore"
 pod=$(pids | tail -n 1)
 restore
-await "early runs" k exec early -- ls /data/early
-expect "the volume" 'early late lock' k exec early -- sh -c 'cd /data; echo *'
+await "early runs" k exec early -- grep early /data/log
+expect "the writers of the volume" 'late early' writers
 prints backup-interval=3h on s1 'kontiki config show'
 # The agent's process has restarted once, to drop the flag that it had inherited.
 await "n1 no longer encrypts" on n1 '! ip link | grep kontiki-wg'
@@ -98,6 +100,6 @@ count=$(restarts)
 restore
 "$machine" start n2
 check_nodes
-await "early runs" expect "the volume" 'early late lock' k exec early -- sh -c 'cd /data; echo *'
+await "early runs" expect "the writers of the volume" 'late early' writers
 expect "the restarts of n1" $((count + 1)) restarts
 say passed
