@@ -160,7 +160,8 @@ impl Peers {
     pub(crate) fn set_url(&self, id: MemberId, url: &str) {
         let mut known = self.shared.known.lock();
         let peer = known.peers.entry(id).or_insert_with(|| Peer::new(url));
-        peer.next_url = (peer.url != url).then(|| url.to_owned());
+        // A member rejects its own probes, so it would wait for its own move forever.
+        peer.next_url = (peer.url != url && id != self.shared.identity.member).then(|| url.to_owned());
         if peer.next_url.is_some() {
             self.shared.url_changed.notify_one();
         }
@@ -330,4 +331,22 @@ fn full(error: &dyn StdError) -> String {
         source = cause.source();
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::environment::Environment;
+
+    #[test]
+    fn a_member_probes_the_new_urls_of_others_but_not_its_own() {
+        let identity = Identity { cluster: 7, member: MemberId(1) };
+        let dial = Environment::default().dial;
+        let peers = Peers::new(identity, None, dial, limits::CONNECT_TIMEOUT_MIN, Metrics::default());
+        for url in ["http://old", "http://new"] {
+            peers.set_url(MemberId(1), url);
+            peers.set_url(MemberId(2), url);
+        }
+        assert_eq!(peers.pending_moves(), Some(BTreeMap::from([(MemberId(2), "http://new".to_owned())])));
+    }
 }
