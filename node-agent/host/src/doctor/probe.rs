@@ -164,11 +164,17 @@ pub(super) fn is_on_link(address: IpAddr) -> bool {
 }
 
 /// Returns the MAC addresses of the other machines on `interface` that claim an IPv4 address. With IPv6, the
-/// kernel rejects a duplicate.
+/// kernel rejects a duplicate. Omits the default gateway, because some routers and hypervisors answer ARP for
+/// every address.
 pub(super) fn claimants(interface: &str, address: IpAddr) -> Vec<String> {
     let IpAddr::V4(address) = address else { return Vec::new() };
-    let found = network::announce::claimants(interface, address, ARP_WAIT).unwrap_or_default();
-    found.iter().map(|mac| mac.map(|byte| format!("{byte:02x}")).join(":")).collect()
+    let ask = |address| network::announce::claimants(interface, address, ARP_WAIT).unwrap_or_default();
+    let routes = run(&["ip", "-4", "route", "show", "default", "dev", interface]).unwrap_or_default();
+    let gateway =
+        routes.split_once("via ").and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok());
+    let (found, excluded) =
+        both(|| ask(address), || gateway.filter(|it| *it != address).map(ask).unwrap_or_default());
+    found.difference(&excluded).map(|mac| mac.map(|byte| format!("{byte:02x}")).join(":")).collect()
 }
 
 pub(super) fn contact(address: SocketAddr) -> Contact {
