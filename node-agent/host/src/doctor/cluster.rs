@@ -1,6 +1,6 @@
 //! Cluster health checks, from this machine's point of view.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::SocketAddr};
 
 use client::{error::chain, timers::PRESSURE_TRANSITION};
 use kontiki::store::clock::now_unix_ms;
@@ -12,7 +12,11 @@ use operations::{
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Fault, Finding, JOURNAL, Skip, Subject, Verdict, probe, remote};
+use super::{
+    Fault, Finding, JOURNAL, Skip, Subject, Verdict,
+    probe::{self, Contact},
+    remote,
+};
 use crate::{
     config::Role,
     service::settings,
@@ -27,6 +31,11 @@ pub(super) fn servers(subject: &Subject) -> Result<Verdict, Skip> {
     if status.servers.is_empty() {
         return Err(Skip::Status { errors: status.errors.clone() });
     }
+    let is_other = |server: &&Server| machine(subject, status.name_of(server), &server.address).is_some();
+    let others: Vec<&Server> = status.servers.iter().filter(is_other).collect();
+    if let Some(finding) = isolation(&others, probe::contact) {
+        return Ok(Verdict::new("", [finding]));
+    }
     let findings =
         probe::each(&status.servers, |server| server_finding(subject, status.name_of(server), server));
     let mut findings: Vec<Finding> = findings.into_iter().flatten().collect();
@@ -40,12 +49,34 @@ pub(super) fn servers(subject: &Subject) -> Result<Verdict, Skip> {
     Ok(Verdict::new(format!("{0} of {0} ready", status.servers.len()), findings))
 }
 
+/// Returns the name of a server's machine, unless it is this one.
+fn machine<'a>(subject: &Subject, name: &'a str, address: &str) -> Option<&'a str> {
+    subject.other(name).filter(|_| !address.starts_with("127.0.0.1:"))
+}
+
+/// Reports one cause if several servers are silent and none responds, instead of blaming each of them.
+fn isolation(others: &[&Server], contact: fn(SocketAddr) -> Contact) -> Option<Finding> {
+    let is_silent = |server: &&Server| server.address.parse().is_ok_and(|at| contact(at) == Contact::Silent);
+    let is_isolated = others.len() > 1
+        && others.iter().all(|server| matches!(server.state, State::Unreachable(_)))
+        && !probe::each(others, is_silent).contains(&false);
+    let addresses: Vec<&str> = others.iter().map(|server| server.address.as_str()).collect();
+    let problem = format!(
+        "This machine reaches no server on another machine ({}): a firewall or a broken link cuts it off, or \
+         all of them are down",
+        addresses.join(", ")
+    );
+    let remedy =
+        "kontiki doctor   # on those servers; if they have moved, here: kontiki install --join ADDRESS";
+    is_isolated.then(|| Finding::new(problem, remedy).of(Fault::Quorum).on(addresses.first().copied()))
+}
+
 fn server_finding(
     subject: &Subject,
     name: &str,
     Server { member, address, state }: &Server,
 ) -> Option<Finding> {
-    let machine = subject.other(name).filter(|_| !address.starts_with("127.0.0.1:"));
+    let machine = machine(subject, name, address);
     let (fault, problem, remedy) = match state {
         State::Ready => return None,
         State::NoSpace => (
@@ -262,6 +293,22 @@ pub(super) fn warnings(Problems { problems, more }: Problems) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_machine_is_isolated_only_if_all_of_several_servers_are_silent() {
+        // The port stands for the server's behavior.
+        let server = |port| Server {
+            member: None,
+            address: format!("192.0.2.1:{port}"),
+            state: if port == 0 { State::Ready } else { State::Unreachable(String::new()) },
+        };
+        let contact = |at: SocketAddr| if at.port() == 1 { Contact::Refused } else { Contact::Silent };
+        for (ports, expected) in [(&[2, 3][..], true), (&[2], false), (&[2, 1], false), (&[2, 0], false)] {
+            let servers: Vec<Server> = ports.iter().copied().map(server).collect();
+            let found = isolation(&servers.iter().collect::<Vec<_>>(), contact);
+            assert_eq!(found.is_some(), expected, "{ports:?}");
+        }
+    }
 
     #[test]
     fn mixed_versions_are_a_warning() {
