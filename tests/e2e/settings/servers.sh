@@ -11,18 +11,23 @@ prints 'join https://192.0.2.1' kontiki token create --data-dir first --ttl 0 --
 kontiki token delete --data-dir first "$(kontiki token list --data-dir first | awk '/forever/ { print $1 }')"
 lacks forever kontiki token list --data-dir first
 token=$(kontiki token create --data-dir first --server)
-for n in 2 3; do
+for n in 2 3 4; do
 	start server-$n kontiki server --name server-$n --data-dir server-$n --join 192.0.2.1:6444 --token "$token" \
 		--advertise 192.0.2.$n --listen 192.0.2.$n:6444
 	await_api server-$n https://192.0.2.$n:6444
 done
+refuses 'appears to be running' kontiki leave --data-dir server-2 --port 6444 --server-name server-4
+kontiki leave --data-dir server-2 --port 6444 --server-name server-4 --force
+# A removed server exits.
+wait "${running[server-4]}" || true
+unset 'running[server-4]'
+lacks server-4 kontiki status --data-dir server-2 --port 6444
 stop server-3
 settings server joined.json <<END
 {"hasJoined": true}
 END
 start server-3 kontiki server --config joined.json --data-dir server-3 --advertise 192.0.2.3 --listen 192.0.2.3:6444
 await_api server-3 https://192.0.2.3:6444
-refuses 'appears to be running' kontiki leave --data-dir server-2 --port 6444 --server-name server-3
 stop server-3
 await kontiki leave --data-dir server-2 --port 6444 --server-name server-3
 kubectl --server https://192.0.2.1:6444 create configmap kept

@@ -310,9 +310,11 @@ fn a_name_in_the_wrong_place_is_found() {
 /// on any other port.
 #[test]
 fn listeners_take_their_ports_from_the_api_crate() {
-    // The port constants in these files do not belong to listeners. They are netlink attributes, a port
-    // on a Service IP, a port inside a pod, and a remote server's port.
-    const NO_LISTENERS: [&str; 4] = [
+    // The port constants in these files do not belong to listeners. They are the ports of probe packets,
+    // netlink attributes, a port on a Service IP, a port inside a pod, and a remote server's port.
+    const NO_LISTENERS: [&str; 6] = [
+        "host/src/doctor/firewall.rs",
+        "host/src/doctor/paths.rs",
         "network/src/conntrack.rs",
         "network/src/dns_redirect.rs",
         "runtime/src/image/build.rs",
