@@ -15,14 +15,15 @@ pub fn list(nodes: &Nodes) -> Result<Vec<(String, Entry)>, Error> {
     Ok(found)
 }
 
-/// Finds the directory that holds a volume.
-pub fn locate(nodes: &Nodes, name: &str) -> Result<Directory, Error> {
-    for directory in nodes.all.iter().map(|(_, data_dir)| of_agent(data_dir)) {
-        if directory.list()?.iter().any(|entry| entry.name == name) {
-            return Ok(directory);
-        }
+/// Finds a volume, preferring a copy in the trash, and the directory that holds it.
+pub fn locate(nodes: &Nodes, name: &str) -> Result<(Directory, Entry), Error> {
+    let mut copies = Vec::new();
+    for (_, data_dir) in &nodes.all {
+        let entries = of_agent(data_dir).list()?.into_iter().filter(|entry| entry.name == name);
+        copies.extend(entries.map(|entry| (of_agent(data_dir), entry)));
     }
-    Err(Error::NotFound(name.to_owned()))
+    let found = copies.into_iter().min_by_key(|(_, entry)| entry.state == State::Live);
+    found.ok_or_else(|| Error::NotFound(name.to_owned()))
 }
 
 /// The volumes in an agent's data directory.

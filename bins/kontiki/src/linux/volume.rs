@@ -160,16 +160,22 @@ impl Volume {
                 println!("{table}");
             }
             Action::Recover { name } => {
-                let volume = volumes::locate(&nodes()?, &name)?.recover(&name)?;
+                let volume = volumes::locate(&nodes()?, &name)?.0.recover(&name)?;
                 println!("{}", serde_json::to_string_pretty(&volume)?);
                 eprintln!(
                     "Recovered {name}. Create this PersistentVolume, then undelete or create its claim."
                 );
             }
             Action::Purge { name, confirmation } => {
-                let directory = volumes::locate(&nodes()?, &name)?;
-                confirmation
-                    .require(&format!("this permanently erases the data of {name} from the trash"))?;
+                let (directory, entry) = volumes::locate(&nodes()?, &name)?;
+                if entry.state == State::Live {
+                    return Err(volumes::Error::NotInTrash(name).into());
+                }
+                confirmation.require(&format!(
+                    "this permanently erases {name} from the trash: {} MiB of the claim {}",
+                    entry.measure().div_ceil(1 << 20),
+                    entry.claim.as_deref().unwrap_or("that used it")
+                ))?;
                 directory.purge(&name)?;
                 println!("Erased {name}.");
             }
