@@ -153,7 +153,15 @@ impl apiserver::membership::Membership for Members {
             presence::forget(&self.registry, name).await?;
         }
         let removal = pb::MemberRemoveRequest { id };
-        ClusterClient::new(self.store.clone()).member_remove(removal).await.map_err(of_store)?;
+        ClusterClient::new(self.store.clone()).member_remove(removal).await.map_err(
+            |failure| match failure.message().ends_with("unhealthy cluster") {
+                true => Status::unavailable(format!(
+                    "too few healthy servers would remain without {name}: start the servers that `kontiki \
+                     status` shows as down, or remove them first"
+                )),
+                false => of_store(failure),
+            },
+        )?;
         info!(server = name, "a server was removed");
         Ok(name.to_owned())
     }
