@@ -180,8 +180,11 @@ fn needs<'a>(duties: &Duties<'a>) -> Vec<Need<'a>> {
         add("traffic from pods", forwarded, forwarding);
         add("traffic from the pods of other nodes", Packet { interface: None, ..forwarded }, forwarding);
         add("replies to pods", Packet { interface, source, is_reply: true, ..forwarded }, forwarding);
-        if !duties.node_ports.is_empty() {
-            add("traffic from node ports to pods", Packet { interface, source, ..forwarded }, port);
+        if !is_alone || !duties.node_ports.is_empty() {
+            // Except for node ports, this traffic may arrive only through the tunnel.
+            let interface =
+                interface.filter(|_| duties.tunnel_port.is_none() || !duties.node_ports.is_empty());
+            add("traffic from other machines to pods", Packet { interface, source, ..forwarded }, port);
         }
         if is_server {
             add("PORT (API) from pods", of_pod(api_port), forwarding);
@@ -278,6 +281,15 @@ mod tests {
     }
 
     #[test]
+    fn other_nodes_must_reach_pods_even_without_node_ports() {
+        let rules = table("forward", "drop", "ip saddr 10.244.0.0/16 accept\nct state established accept");
+        for is_alone in [false, true] {
+            let duties = Duties { node_ports: Vec::new(), is_alone, ..server() };
+            assert_eq!(judge(&rules, &needs(&duties)).findings.is_empty(), is_alone);
+        }
+    }
+
+    #[test]
     fn a_chain_is_reported_once_for_everything_that_it_drops() {
         let open = "ct state established accept\ntcp dport { 80, 2380, 6443 } accept\nudp dport 4789 accept";
         let (link, forwarding, port) = (Some(Fault::Link), Some(Fault::Forwarding), Some(Fault::Port));
@@ -299,7 +311,7 @@ mod tests {
                 "drop",
                 "ip saddr 10.244.0.0/16 accept\nct state established accept",
                 port,
-                "drops traffic from node ports",
+                "drops traffic from other machines",
             ),
             ("input", "drop", open, forwarding, "drops UDP port 53 (cluster DNS) from pods, TCP port 53"),
             ("input", "drop", &format!("{open}\nth dport 53 accept"), None, ""),
