@@ -197,6 +197,13 @@ pub async fn of_machine(config: &Config) -> Status {
             Err(why) => status.errors.push(format!("cannot read the cluster settings: {}", chain(&why))),
         }
     }
+    // An agent may know the virtual IP as a server's address, but nobody holds it without a quorum.
+    if status.api.is_none()
+        && status.servers.len() > 1
+        && let Some(shared) = settings::virtual_ip(config)
+    {
+        status.servers.retain(|server| !server.address.parse().is_ok_and(|at: SocketAddr| at.ip() == shared));
+    }
     if let (None, Some(dir), Ok(effective)) =
         (status.has_remote_backups, server_dir, settings::effective(config))
     {

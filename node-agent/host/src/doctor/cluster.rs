@@ -26,14 +26,19 @@ use crate::{
 /// Maximum number of nodes that are reported individually.
 const NODE_FINDINGS_MAX: usize = 10;
 
+const REJOIN_QUORUM: &str = "kontiki doctor   # on those servers: start them or, if they run, repair the network. \
+    Only if a majority is permanently lost and powered off, see the book's page on disaster recovery";
+const FIND_SERVER: &str =
+    "kontiki doctor   # on that server; if it has moved, here: kontiki install --join ADDRESS";
+
 pub(super) fn servers(subject: &Subject) -> Result<Verdict, Skip> {
     let status = subject.status()?;
     if status.servers.is_empty() {
         return Err(Skip::Status { errors: status.errors.clone() });
     }
-    let is_other = |server: &&Server| machine(subject, status.name_of(server), &server.address).is_some();
-    let others: Vec<&Server> = status.servers.iter().filter(is_other).collect();
-    if let Some(finding) = isolation(&others, probe::contact) {
+    let is_own = |server: &&Server| machine(subject, status.name_of(server), &server.address).is_none();
+    let (own, others): (Vec<&Server>, Vec<&Server>) = status.servers.iter().partition(is_own);
+    if let Some(finding) = isolation(own.first().map(|own| &own.state), &others, probe::contact) {
         return Ok(Verdict::new("", [finding]));
     }
     let findings =
@@ -54,20 +59,23 @@ fn machine<'a>(subject: &Subject, name: &'a str, address: &str) -> Option<&'a st
     subject.other(name).filter(|_| !address.starts_with("127.0.0.1:"))
 }
 
-/// Reports one cause if several servers are silent and none responds, instead of blaming each of them.
-fn isolation(others: &[&Server], contact: fn(SocketAddr) -> Contact) -> Option<Finding> {
+/// Reports one cause if several servers are silent and none responds, instead of blaming each of them. `own`
+/// is the state of this machine's server, if it has one.
+fn isolation(own: Option<&State>, others: &[&Server], contact: fn(SocketAddr) -> Contact) -> Option<Finding> {
     let is_silent = |server: &&Server| server.address.parse().is_ok_and(|at| contact(at) == Contact::Silent);
     let is_isolated = others.len() > 1
+        && !own.is_some_and(State::is_serving)
         && others.iter().all(|server| matches!(server.state, State::Unreachable(_)))
         && !probe::each(others, is_silent).contains(&false);
     let addresses: Vec<&str> = others.iter().map(|server| server.address.as_str()).collect();
+    let (effect, remedy) = match own {
+        Some(_) => ("This machine's server has no quorum, because it reaches no other", REJOIN_QUORUM),
+        None => ("This machine reaches no server", FIND_SERVER),
+    };
     let problem = format!(
-        "This machine reaches no server on another machine ({}): a firewall or a broken link cuts it off, or \
-         all of them are down",
+        "{effect} ({}): they are down, or a firewall or a broken link cuts this machine off",
         addresses.join(", ")
     );
-    let remedy =
-        "kontiki doctor   # on those servers; if they have moved, here: kontiki install --join ADDRESS";
     is_isolated.then(|| Finding::new(problem, remedy).of(Fault::Quorum).on(addresses.first().copied()))
 }
 
@@ -112,7 +120,7 @@ fn server_finding(
         State::Unreachable(why) => (
             if subject.api().is_ok() { Fault::Server } else { Fault::Quorum },
             format!("does not respond: {}", address.parse().map_or_else(|_| why.clone(), remote::cause)),
-            "kontiki doctor   # on that server; if it has moved, here: kontiki install --join ADDRESS",
+            FIND_SERVER,
         ),
     };
     let whose = if machine.is_none() { "This machine's" } else { "The" };
@@ -305,8 +313,9 @@ mod tests {
         let contact = |at: SocketAddr| if at.port() == 1 { Contact::Refused } else { Contact::Silent };
         for (ports, expected) in [(&[2, 3][..], true), (&[2], false), (&[2, 1], false), (&[2, 0], false)] {
             let servers: Vec<Server> = ports.iter().copied().map(server).collect();
-            let found = isolation(&servers.iter().collect::<Vec<_>>(), contact);
-            assert_eq!(found.is_some(), expected, "{ports:?}");
+            let is_isolated = |own| isolation(own, &Vec::from_iter(&servers), contact).is_some();
+            assert_eq!([None, Some(&State::NotReady)].map(is_isolated), [expected; 2], "{ports:?}");
+            assert!(!is_isolated(Some(&State::Ready)), "{ports:?}");
         }
     }
 

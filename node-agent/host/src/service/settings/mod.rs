@@ -205,6 +205,12 @@ pub(super) fn values(config: &Config, role: Role) -> Values {
     used.map(|(key, text)| (key.to_owned(), normalize(key, &text))).collect()
 }
 
+/// Returns the virtual IP that this machine's server uses, or that its agent last learned from the cluster.
+pub(crate) fn virtual_ip(config: &Config) -> Option<std::net::IpAddr> {
+    let learned = || Some(join_state(config, Role::Agent)["cluster"]["virtualIp"].as_str()?.to_owned());
+    effective(config).ok().and_then(|all| all.text("virtual-ip")).or_else(learned)?.parse().ok()
+}
+
 /// Drops empty items, and sorts the lists whose order has no meaning.
 fn normalize(key: &str, text: &str) -> String {
     let mut items: Vec<&str> = text.split(',').filter(|item| !item.is_empty()).collect();
