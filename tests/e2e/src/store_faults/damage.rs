@@ -201,6 +201,8 @@ async fn refuses_to_start(scene: &mut RunState, at: usize) -> anyhow::Result<()>
     scene.cluster.spawn(at)?;
     scene.cluster.wait_for_exit(at, DAMAGE).await.context("the corrupted member is still running")?;
     let words = scene.cluster.member_log_tail(at);
-    ensure!(words.contains("rror"), "the failed start logged no error: {words}");
+    // `kontiki store` prefixes its error with the program's name.
+    let has_error = words.contains("rror") || words.lines().any(|line| line.starts_with("kontiki: "));
+    ensure!(has_error, "the failed start logged no error: {words}");
     Ok(())
 }
