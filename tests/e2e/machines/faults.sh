@@ -15,16 +15,16 @@ frozen_disk      $fast    disk.*(hung|frozen|not respond)
 full_disk        $slow    MiB are free|out of space
 no_inodes        $slow    inodes
 read_only_disk   $fast    [Rr]ead-only
-link_down        $fast    is down
-partition        $fast    firewall
-partition_in     $fast    firewall
-partition_out    $fast    firewall
+link_down        $fast    interface .* is down
+partition        $fast    reaches no other
+partition_in     $fast    reaches no other
+partition_out    $fast    reaches no other
 peer_port        $fast    2380
-api_port         $fast    6443.*firewall
+api_port         $fast    dport 6443 drop
 loss             $fast    lost|loss
 delay            $fast    slow
-address_lost     $fast    address
-address_changed  $slow    address
+address_lost     $fast    no longer has its address
+address_changed  $slow    no longer has its address
 lower_mtu        $fast    MTU
 overlay_mtu      $fast    MTU
 overlay_deleted  $fast    pods are unreachable
@@ -32,10 +32,10 @@ routes_deleted   $fast    pods are unreachable
 default_route    $fast    route
 no_forwarding    $fast    does not forward
 ruleset_flushed  $fast    rules
-input_drop       $fast    firewall
-forward_drop     $manual  firewall
-clock_ahead      $fast    clock
-clock_behind     $fast    clock
+input_drop       $fast    chain .input. .* drops
+forward_drop     $manual  chain .forward. .* drops
+clock_ahead      $fast    clock is .* ahead
+clock_behind     $fast    clock is .* behind
 host_name        $fast    name
 END
 

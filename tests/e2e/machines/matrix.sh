@@ -6,8 +6,9 @@
 #     [LOGS=DIRECTORY] tests/e2e/machines/matrix.sh
 #
 # A cell is a fault, a victim and a moment. Each fault runs with every listed victim and moment. Without a
-# list, the faults take turns, starting with turn number ROTATION (0 to 5). `started` is just after all
-# machines have booted, and `upgraded` is an upgrade that is not finalized. LOGS keeps the logs of every cell.
+# list, the faults take turns, starting with turn number ROTATION (0 to 5), which by default changes daily.
+# `started` is just after all machines have booted, and `upgraded` is an upgrade that is not finalized. LOGS keeps
+# the logs of every cell.
 #
 # Every cell has the same verdict:
 #
@@ -162,6 +163,9 @@ outage() {
 		END { print last + 0 }' "$cell/requests"
 }
 
+# CLIENT OUTCOME FROM: counts the client's requests since FROM whose outcome matches.
+count() { awk -v client="$1" -v outcome="$2" -v from="$3" '$1 >= from && $2 == client && $3 ~ outcome { n++ } END { print n + 0 }' "$cell/requests"; }
+
 # ---- The verdict
 
 object() {
@@ -233,6 +237,9 @@ run_cell() {
 	k get nodes,pods --output wide >"$cell/objects" || true
 	wait "${jobs[@]}"
 	sleep_until $((began + hold + request_timeout))
+	for client in "${others[@]}" api; do
+		(($(count "$client" . $((began + hold - window))) >= window / 2)) || object "the client of $client has stopped"
+	done
 	judge_client application "$limit" "$began"
 	judge_client api $api_limit "$began"
 	judge_doctor "$cause" "$began"
@@ -244,9 +251,12 @@ run_cell() {
 	await "the application runs again" has_all_pods
 	await "the clients succeed again" all_succeed
 	for name in "$victim" "${others[@]}"; do await "doctor passes again on $name" doctor "$name"; done
-	for client in application api; do
-		(($(outage $client "$repaired" "$EPOCHSECONDS") <= slow)) || object "the $client failed for more than $slow s after the repair"
+	(($(outage application "$repaired" "$EPOCHSECONDS") <= slow)) || object "the application failed for more than $slow s after the repair"
+	(($(count api failed "$repaired") <= api_limit)) || object "the API failed for more than $api_limit s after the repair"
+	for name in "${others[@]}"; do
+		(($(count "$name" out "$began") <= request_timeout)) || object "$name failed its health check"
 	done
+	[ "$3" != upgraded ] || prints '^Phase: Upgraded' on "$observer" 'kontiki upgrade --status' >/dev/null || object "the upgrade was rolled back"
 	bystanders | diff "$cell/bystanders" - >&2 || object "another node or its pods were disturbed"
 	cp "$cell/shape" "$MACHINES/shape"
 }
@@ -282,7 +292,7 @@ report_cell() {
 
 # Prints the selected cells, ordered so that few need a new cluster.
 cells() {
-	local fault role moment turn=${ROTATION:-0} roles=(leader follower) moments=(steady started upgraded)
+	local fault role moment turn=${ROTATION:-$((EPOCHSECONDS / 86400 % 6))} roles=(leader follower) moments=(steady started upgraded)
 	for fault in ${FAULTS:-$(cut -d' ' -f1 <<<"$table")}; do
 		declare -F "inject_$fault" >/dev/null || fail "there is no fault named $fault"
 		for role in ${VICTIMS:-${roles[turn % 2]}}; do
