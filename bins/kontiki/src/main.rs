@@ -78,7 +78,7 @@ enum Command {
 
 fn main() -> ExitCode {
     #[cfg(target_os = "linux")]
-    if let Some(code) = linux::run_as_child() {
+    if let Some(code) = test_commands::chaos::run_as_child().or_else(linux::run_as_child) {
         return code;
     }
     exit_code(run(store_ctl::parse::<Cli>().command))

@@ -51,6 +51,7 @@ const PARTS: &[(&str, &str, Suite)] = &[
     ("settings", "machines containerd", Tests("test(/^settings::/)")),
     ("book", "machines dist", Tests("test(/^book::/)")),
     ("chaos", "go", Tests("test(/^chaos::/)")),
+    ("operator-bugs", "", Other(|_| operator_bugs())),
     ("timing", "", Tests("test(nightly::timing::)")),
     ("console", "browser", Tests("test(nightly::console::)")),
     ("lifecycle", "machines", Tests("test(nightly::lifecycle::)")),
@@ -187,6 +188,15 @@ fn upgrade(summary: &mut Summary) -> anyhow::Result<bool> {
         summary.add_step(path, status.success(), Summary::default());
     }
     Ok(!summary.has_failures())
+}
+
+/// Requires `kontiki chaos` to find the bugs of the corpus, and to pass their fixed twins.
+fn operator_bugs() -> anyhow::Result<bool> {
+    nextest::build_tests()?;
+    let (target, mut script) =
+        (target_directory()?, Command::new(root()?.join("tests/e2e/chaos/corpus/run.py")));
+    script.env("KONTIKI", target.join("quick/kontiki")).args(["--searches", "3", "--out"]);
+    Ok(script.arg(target.join("operator-bugs")).status().context("running the corpus")?.success())
 }
 
 /// Runs a script whose argument is the target directory.

@@ -1,17 +1,10 @@
-//! Plans faults: first one at each request of a fault-free run, and then random combinations.
+//! The kinds of faults, and the requests that trigger them.
 
-use std::{collections::BTreeSet, fmt};
+use std::fmt;
 
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IteratorRandom as _};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    call,
-    limits::{
-        DELAYS_MS, FAULT_MS, FAULTS_PER_RUN, KIND_BATCH, LEASE_MS, RESTART_MS, SINGLE_FAULT_MS,
-        SINGLE_FAULTS_MAX, TAKEOVER_MS,
-    },
-};
+use crate::limits::{FAULTS_PER_RUN, SINGLE_FAULTS_MAX};
 
 /// The kinds of faults to inject. The default is every kind except [`leader_kills`](Self::leader_kills).
 ///
@@ -20,52 +13,43 @@ use crate::{
 #[must_use]
 pub struct Faults {
     /// The selected fault kinds, each repeated according to its weight.
-    kinds: Vec<Kind>,
-    per_run: usize,
-    single_max: usize,
+    pub(crate) kinds: Vec<Kind>,
+    pub(crate) per_run: usize,
+    pub(crate) single_max: usize,
 }
 
-/// Single-fault plans run in this order, which starts with the kinds that find the most bugs.
+/// A kind of fault. Those that find the most bugs come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
+pub enum Kind {
+    /// See [`Faults::lost_responses`].
     LostResponse,
+    /// See [`Faults::crashes`].
     Crash,
+    /// See [`Faults::stale_caches`].
     StaleCache,
+    /// See [`Faults::rejections`].
     Rejection,
+    /// See [`Faults::expired_watches`].
     ExpiredWatch,
+    /// See [`Faults::stale_lists`].
     StaleList,
+    /// See [`Faults::delays`].
     Delay,
+    /// See [`Faults::restarts`].
     Restart,
+    /// See [`Faults::pauses`].
     Pause,
+    /// See [`Faults::partitions`].
     Partition,
+    /// See [`Faults::leader_kills`].
     LeaderKill,
-}
-
-/// The client activity recorded in a fault-free run.
-#[derive(Default, Serialize, Deserialize)]
-pub struct Profile {
-    /// The workload's writes, and the controllers' reads and writes.
-    pub(crate) requests: Vec<Trigger>,
-    /// Further requests, which are tried last. See [`Self::defer_repetitions`].
-    pub(crate) repetitions: Vec<Trigger>,
-    /// The resources that controllers watch.
-    pub(crate) watched: BTreeSet<String>,
-    /// The indices of the past states that a lagging server could return, the most promising first.
-    pub(crate) milestones: Vec<usize>,
-    pub(crate) accepts_stale_lists: bool,
-    pub(crate) has_leases: bool,
-    pub(crate) lease_seconds: u64,
-}
-
-/// The numbers of processes that faults can target.
-#[derive(Clone, Copy)]
-pub struct Topology {
-    /// API servers.
-    pub servers: usize,
-    /// Node agents.
-    pub nodes: usize,
-    /// Controller processes.
-    pub controllers: usize,
+    /// The controller's own API server is killed after it has executed a write. The simulation does not
+    /// support this kind or the following ones.
+    ServerKill,
+    /// The leading controller is killed after a write, and stays down until a standby has taken over.
+    Failover,
+    /// A write times out, and is executed after its retry.
+    LateWrite,
 }
 
 /// Identifies a request, such as the controllers' second `create jobs`. Unlike a timestamp, this identifier
@@ -93,6 +77,9 @@ pub(crate) enum Action {
     LoseResponse,
     Reject,
     Delay,
+    ExecuteLate,
+    KillServer,
+    KillLeader,
     /// With `stale_at`, the restarted controller lists the state at that milestone.
     Crash {
         stale_at: Option<usize>,
@@ -124,6 +111,8 @@ pub enum Disruption {
 pub enum Target {
     /// The server that leads the store.
     StoreLeader,
+    /// The server that the controllers are connected to.
+    ControllersServer,
     /// The server with this index.
     Server(usize),
     /// The node agent with this index.
@@ -132,25 +121,49 @@ pub enum Target {
     Controller,
 }
 
-impl Profile {
-    /// Postpones the faults at a controller's repeated reads and updates. Most of those requests change
-    /// nothing, and in real time their number varies between runs.
-    pub fn defer_repetitions(&mut self) {
-        let is_repeated = |it: &mut Trigger| {
-            it.by_controller && it.number > 1 && !matches!(it.verb.as_str(), "create" | "delete")
-        };
-        self.repetitions = self.requests.extract_if(.., is_repeated).collect();
-        self.repetitions.sort_by_key(|request| request.number);
+impl Kind {
+    /// Selects these kinds.
+    pub fn select(kinds: impl IntoIterator<Item = Self>) -> Faults {
+        kinds.into_iter().fold(Faults::none(), Faults::with)
     }
 
-    /// Returns the time from a leader's failure until another process leads.
-    pub(crate) fn takeover_ms(&self) -> u64 {
-        self.lease_seconds.saturating_mul(1_000).clamp(LEASE_MS.start, LEASE_MS.end) + TAKEOVER_MS
+    /// Returns the kind's share of a search. It reflects how often published bugs need that kind.
+    pub(crate) fn weight(self) -> usize {
+        match self {
+            Self::StaleCache => 4,
+            Self::LostResponse | Self::Crash | Self::Rejection => 3,
+            Self::ExpiredWatch | Self::StaleList | Self::Delay | Self::LateWrite | Self::ServerKill => 2,
+            Self::Restart | Self::Pause | Self::Partition | Self::LeaderKill | Self::Failover => 1,
+        }
+    }
+}
+
+impl Injection {
+    /// Returns the kind of the fault.
+    pub fn kind(&self) -> Kind {
+        match self.action {
+            Action::LoseResponse => Kind::LostResponse,
+            Action::Reject => Kind::Rejection,
+            Action::Delay => Kind::Delay,
+            Action::ExecuteLate => Kind::LateWrite,
+            Action::KillServer => Kind::ServerKill,
+            Action::KillLeader => Kind::Failover,
+            Action::Crash { stale_at: None } => Kind::Crash,
+            Action::Crash { stale_at: Some(_) } => Kind::StaleList,
+            Action::HoldWatches { expire: false, .. } => Kind::StaleCache,
+            Action::HoldWatches { expire: true, .. } => Kind::ExpiredWatch,
+            Action::Disrupt { target: Target::StoreLeader, .. } => Kind::LeaderKill,
+            Action::Disrupt { how: Disruption::Kill, .. } => Kind::Restart,
+            Action::Disrupt { how: Disruption::Pause, .. } => Kind::Pause,
+            Action::Disrupt { how: Disruption::Partition, .. } => Kind::Partition,
+        }
     }
 
-    /// Whether a controller wrote anything other than Leases and Events.
-    pub fn has_controller_writes(&self) -> bool {
-        self.requests.iter().any(|request| request.by_controller && call::is_write(&request.verb))
+    /// Returns the step, verb and resource of the trigger, and the resource whose watch is affected.
+    pub(crate) fn place(&self) -> (usize, &str, &str, &str) {
+        let watched =
+            if let Action::HoldWatches { resource, .. } = &self.action { resource.as_str() } else { "" };
+        (self.trigger.step, &self.trigger.verb, &self.trigger.resource, watched)
     }
 }
 
@@ -160,11 +173,14 @@ impl fmt::Display for Injection {
             Action::LoseResponse => "lost response",
             Action::Reject => "rejection",
             Action::Delay => "delay",
+            Action::ExecuteLate => "late write",
+            Action::KillServer => "API server kill",
+            Action::KillLeader => "operator leader kill",
             Action::Crash { stale_at: None } => "crash",
             Action::Crash { stale_at: Some(milestone) } => &format!("crash and stale list {milestone}"),
             Action::HoldWatches { resource, expire: false } => &format!("lagging watch of {resource}"),
             Action::HoldWatches { resource, expire: true } => &format!("expired watch of {resource}"),
-            Action::Disrupt { target: Target::StoreLeader, .. } => "leader kill",
+            Action::Disrupt { target: Target::StoreLeader, .. } => "store leader kill",
             Action::Disrupt { how: Disruption::Kill, .. } => "restart",
             Action::Disrupt { how: Disruption::Pause, .. } => "pause",
             Action::Disrupt { how: Disruption::Partition, .. } => "partition",
@@ -199,60 +215,60 @@ impl Faults {
 
     /// Kills the store leader and restarts it later.
     pub fn leader_kills(self) -> Self {
-        self.with(Kind::LeaderKill, 1)
+        self.with(Kind::LeaderKill)
     }
 
     /// Kills a server, a node agent or the active controller, and restarts it later.
     pub fn restarts(self) -> Self {
-        self.with(Kind::Restart, 1)
+        self.with(Kind::Restart)
     }
 
     /// Kills a controller after its write is executed but before it receives the response, and restarts it
     /// later.
     pub fn crashes(self) -> Self {
-        self.with(Kind::Crash, 3)
+        self.with(Kind::Crash)
     }
 
     /// Stops a server, a node agent or the active controller, as SIGSTOP does.
     pub fn pauses(self) -> Self {
-        self.with(Kind::Pause, 1)
+        self.with(Kind::Pause)
     }
 
     /// Cuts a server, a node or the active controller off from the servers.
     pub fn partitions(self) -> Self {
-        self.with(Kind::Partition, 1)
+        self.with(Kind::Partition)
     }
 
     /// Executes a controller's write, but returns a connection error.
     pub fn lost_responses(self) -> Self {
-        self.with(Kind::LostResponse, 3)
+        self.with(Kind::LostResponse)
     }
 
     /// Delays the controllers' watch events for one resource.
     pub fn stale_caches(self) -> Self {
-        self.with(Kind::StaleCache, 4)
+        self.with(Kind::StaleCache)
     }
 
     /// Fails a controller's read or write with status 500, without executing it.
     pub fn rejections(self) -> Self {
-        self.with(Kind::Rejection, 3)
+        self.with(Kind::Rejection)
     }
 
     /// Delays a controller's write on its way to the server.
     pub fn delays(self) -> Self {
-        self.with(Kind::Delay, 2)
+        self.with(Kind::Delay)
     }
 
     /// Delays the controllers' watch events for one resource, and then expires the watches (status 410), so
     /// that the controllers list again and never see those events.
     pub fn expired_watches(self) -> Self {
-        self.with(Kind::ExpiredWatch, 2)
+        self.with(Kind::ExpiredWatch)
     }
 
     /// Restarts a controller, and serves its lists from an earlier revision, as a lagging API server does. It
     /// applies only to lists with `resourceVersion=0`.
     pub fn stale_lists(self) -> Self {
-        self.with(Kind::StaleList, 2)
+        self.with(Kind::StaleList)
     }
 
     /// Limits the number of single-fault plans, which run before the seeds. If there are more, an evenly
@@ -266,141 +282,8 @@ impl Faults {
         Self { per_run, ..self }
     }
 
-    fn with(mut self, kind: Kind, weight: usize) -> Self {
-        self.kinds.extend(std::iter::repeat_n(kind, weight));
+    fn with(mut self, kind: Kind) -> Self {
+        self.kinds.extend(std::iter::repeat_n(kind, kind.weight()));
         self
-    }
-}
-
-/// Derives plans from a fault-free run.
-pub struct Planner<'a> {
-    /// The selected kinds of faults.
-    pub faults: &'a Faults,
-    /// The activity in the fault-free run.
-    pub profile: &'a Profile,
-    /// The processes of each run.
-    pub topology: Topology,
-}
-
-impl Planner<'_> {
-    /// Returns the number of servers that these faults need.
-    pub fn servers(faults: &Faults) -> usize {
-        if faults.kinds.contains(&Kind::LeaderKill) { 3 } else { 1 }
-    }
-
-    /// Returns the single-fault plans.
-    pub fn enumerate(&self) -> Vec<Injection> {
-        let mut plans = Vec::new();
-        for kind in BTreeSet::from_iter(self.faults.kinds.iter().copied()) {
-            let for_ms = match kind {
-                Kind::Pause | Kind::Partition => self.profile.takeover_ms(),
-                Kind::Crash | Kind::StaleList => RESTART_MS,
-                _ => SINGLE_FAULT_MS,
-            };
-            let actions = self.actions(kind, Target::Controller, 0);
-            let triggers: Vec<_> = self.triggers(kind).collect();
-            // Going back in time does the most damage once the controller has finished its work.
-            let skipped = if kind == Kind::StaleList { triggers.len().saturating_sub(1) } else { 0 };
-            let first = plans.len();
-            for trigger in triggers.into_iter().skip(skipped) {
-                for action in actions.iter().filter(|action| self.is_promising(trigger, action)) {
-                    let fault = Injection { trigger: trigger.clone(), action: action.clone(), for_ms };
-                    plans.push(((plans.len() - first) / KIND_BATCH, fault));
-                }
-            }
-        }
-        plans.sort_by_key(|(round, _)| *round);
-        let count = plans.len().min(self.faults.single_max);
-        (0..count).map(|index| plans[index * plans.len() / count].1.clone()).collect()
-    }
-
-    /// Returns the random plan for a seed, or `None` if faults are selected but none applies to the profile.
-    pub fn random(&self, seed: u64) -> Option<Vec<Injection>> {
-        if self.faults.kinds.is_empty() {
-            return Some(Vec::new());
-        }
-        let mut rng = StdRng::seed_from_u64(seed);
-        let draw = |_| {
-            let possible: Vec<_> =
-                self.faults.kinds.iter().filter_map(|kind| self.draw(*kind, &mut rng)).collect();
-            possible.into_iter().choose(&mut rng)
-        };
-        (0..self.faults.per_run).map(draw).collect()
-    }
-
-    fn draw(&self, kind: Kind, rng: &mut StdRng) -> Option<Injection> {
-        let targets = [
-            (0..self.topology.servers).choose(rng).map(Target::Server),
-            (0..self.topology.nodes).choose(rng).map(Target::Node),
-            (self.topology.controllers > 0).then_some(Target::Controller),
-        ];
-        let target = targets.into_iter().flatten().choose(rng)?;
-        let delay_ms_max = DELAYS_MS.into_iter().choose(rng)?;
-        let action = self.actions(kind, target, rng.random_range(0..delay_ms_max)).into_iter().choose(rng)?;
-        let outlasts_lease = matches!(action, Action::Disrupt { target: Target::Controller, .. })
-            && self.profile.has_leases
-            && rng.random();
-        let for_ms = if outlasts_lease { self.profile.takeover_ms() } else { rng.random_range(FAULT_MS) };
-        Some(Injection { trigger: self.triggers(kind).choose(rng)?.clone(), action, for_ms })
-    }
-
-    fn triggers(&self, kind: Kind) -> impl Iterator<Item = &Trigger> {
-        // All stale lists use the last trigger, so it must occur in every run.
-        let repetitions = self.profile.repetitions.iter().filter(move |_| kind != Kind::StaleList);
-        self.profile.requests.iter().chain(repetitions).filter(move |request| match kind {
-            Kind::Rejection => request.by_controller,
-            Kind::LostResponse | Kind::Crash | Kind::StaleList | Kind::Delay => {
-                request.by_controller && call::is_write(&request.verb)
-            }
-            Kind::StaleCache
-            | Kind::ExpiredWatch
-            | Kind::Restart
-            | Kind::Pause
-            | Kind::Partition
-            | Kind::LeaderKill => call::is_write(&request.verb),
-        })
-    }
-
-    fn actions(&self, kind: Kind, target: Target, delay_ms: u64) -> Vec<Action> {
-        let disrupt = |how, target| vec![Action::Disrupt { how, target, delay_ms }];
-        match kind {
-            Kind::LostResponse => vec![Action::LoseResponse],
-            Kind::Rejection => vec![Action::Reject],
-            Kind::Delay => vec![Action::Delay],
-            Kind::Crash => vec![Action::Crash { stale_at: None }],
-            Kind::StaleList => self
-                .profile
-                .milestones
-                .iter()
-                .copied()
-                .filter(|_| self.profile.accepts_stale_lists)
-                .map(|milestone| Action::Crash { stale_at: Some(milestone) })
-                .collect(),
-            Kind::StaleCache | Kind::ExpiredWatch => {
-                let expire = kind == Kind::ExpiredWatch;
-                let watched = self.profile.watched.iter();
-                watched.map(|resource| Action::HoldWatches { resource: resource.clone(), expire }).collect()
-            }
-            Kind::Restart => disrupt(Disruption::Kill, target),
-            Kind::Pause => disrupt(Disruption::Pause, target),
-            Kind::Partition => disrupt(Disruption::Partition, target),
-            Kind::LeaderKill => disrupt(Disruption::Kill, Target::StoreLeader),
-        }
-    }
-
-    /// Prunes single faults that mostly repeat another plan. Random plans still include them.
-    fn is_promising(&self, trigger: &Trigger, action: &Action) -> bool {
-        match action {
-            // A change by the workload can affect any resource. A controller waits for its own writes.
-            Action::HoldWatches { resource, .. } => !trigger.by_controller || trigger.resource == *resource,
-            Action::Disrupt { target: Target::StoreLeader, .. } => trigger.by_controller,
-            // Crashes cover the controllers' own writes.
-            Action::Disrupt { how: Disruption::Kill, .. } => {
-                !trigger.by_controller && self.topology.controllers > 0
-            }
-            // Without leader election, a pause or a partition is only a delay.
-            Action::Disrupt { .. } => trigger.by_controller && self.profile.has_leases,
-            Action::LoseResponse | Action::Reject | Action::Delay | Action::Crash { .. } => true,
-        }
     }
 }

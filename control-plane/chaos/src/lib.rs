@@ -2,12 +2,12 @@
 //!
 //! **Internal to Kontiki:** this crate may change in any release.
 //!
-//! This crate is internal to Kontiki. It starts no cluster and no controller. A driver does that, sends the
-//! clients' requests through [`proxy::forward`], and reports each store change to a [`Run`].
+//! This crate starts no cluster and no controller. A driver does that, sends the clients' requests through
+//! [`proxy::forward`], and reports each store change to a [`Run`].
 //!
 //! ```text
-//!  fault-free runs ──► Profile ──► Planner ─► plans ──► Run ──► Outcome ──► shrink ──► Report
-//!         └──────────► Expected ─────────────────────────┘
+//!  fault-free runs ─┬─► Profile ──► Planner ──► plans ──► Run ──► Recording ─┬─► verdict ──► shrink ──► Report
+//!                   └─► Recordings ──► Expected ─────────────────────────────┘
 //! ```
 //!
 //! Only faults that a real cluster can produce are injected. In particular, a live watch never skips an
@@ -16,29 +16,30 @@
 //! The method follows Sun et al., "Automatic Reliability Testing for Cluster Management Controllers"
 //! (OSDI 2022).
 
-mod baseline;
 mod call;
-mod expected;
 mod faults;
 pub mod limits;
 pub mod markup;
 mod objects;
+mod pace;
+mod planner;
 pub mod proxy;
+mod recording;
 mod report;
 mod run;
 mod shrink;
-mod summary;
+pub mod store;
 mod verdict;
 
 pub use self::{
-    baseline::Baseline,
     call::Call,
-    expected::Expected,
-    faults::{Disruption, Faults, Injection, Planner, Profile, Target, Topology},
+    faults::{Disruption, Faults, Injection, Kind, Target},
     objects::{Change, Objects},
+    pace::Patience,
+    planner::{Planner, Profile, Topology},
+    recording::{Author, Recording},
     report::{Event, Failure, Report, Topic},
-    run::{Outcome, Run, Scheduled, Shared},
+    run::{Criteria, Outcome, Run, Scheduled, Shared},
     shrink::shrink,
-    summary::Summary,
-    verdict::Criteria,
+    verdict::Expected,
 };

@@ -12,8 +12,11 @@ table { border-collapse: collapse; table-layout: fixed; width: 100% }
 th { position: sticky; top: 0; background: Canvas; text-align: left; border-bottom: 2px solid #8886 }
 th, td { padding: .15rem .6rem; border-right: 1px solid #8884; vertical-align: top }
 tr > :first-child { width: 5rem; text-align: right }
+section { display: grid; grid-template-columns: repeat(auto-fit, minmax(30rem, 1fr)); gap: 1.5rem; align-items: start }
+caption { text-align: left; font-weight: bold; padding: .3rem 0 }
+summary { cursor: pointer } details pre { margin: .2rem 0; padding: .4rem; background: #8882 }
 .fault { background: #f903; font-weight: bold }
-.verdict { background: #f003; font-weight: bold }
+.verdict { background: #8883; font-weight: bold }
 ";
 
 /// The result of a JUnit test case.
@@ -55,12 +58,39 @@ pub fn junit(cases: &[(String, TestResult)], notes: &str) -> String {
     )
 }
 
-/// Renders all events of a failed run, with a column for each client and one for the cluster.
-pub fn html(report: &Report, events: &[Event], log: &[String]) -> String {
+/// Renders each step of a failed run beside the same step of a fault-free run, if there is one.
+pub fn html(report: &Report, events: &[Event], fault_free: &[Event], log: &[String]) -> String {
+    let mut steps = String::new();
+    for own in events.chunk_by(|a, b| a.step == b.step) {
+        let usual: Vec<_> = fault_free.iter().filter(|event| event.step == own[0].step).cloned().collect();
+        let title = if own[0].step == 0 { "Startup".to_owned() } else { format!("Step {}", own[0].step) };
+        let [own, usual] =
+            [("This run", own), ("Without faults", &usual)].map(|(title, run)| table(title, run));
+        steps += &format!("<h2>{title}</h2><section>{own}{usual}</section>\n");
+    }
+    let replay =
+        report.replay.as_ref().map(|command| format!("<h2>Replay</h2><pre>{}</pre>", escape(command)));
+    let [check, detail, log] = [&report.check, &report.detail, &log.join("\n")].map(|text| escape(text));
+    format!(
+        "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><title>Failed check: {check}</title>\
+         <style>{STYLE}</style>\n<h1>Failed check: {check}</h1><pre>{detail}</pre>\n\
+         {steps}{}<h2>Log</h2><pre>{log}</pre></html>\n",
+        replay.unwrap_or_default()
+    )
+}
+
+/// Renders events with a column for each client and one for the cluster. A request expands to its body.
+fn table(title: &str, events: &[Event]) -> String {
+    if events.is_empty() {
+        return String::new();
+    }
     let lanes: BTreeSet<_> = events.iter().filter_map(lane).collect();
     let header: String = lanes.iter().rev().map(|name| format!("<th>{}</th>", escape(name))).collect();
     let row = |event: &Event| {
-        let text = escape(&event.text);
+        let text = match (escape(&event.text), escape(&event.body)) {
+            (text, body) if body.is_empty() => text,
+            (text, body) => format!("<details><summary>{text}</summary><pre>{body}</pre></details>"),
+        };
         let cells = match lane(event) {
             Some(own) => lanes
                 .iter()
@@ -75,15 +105,7 @@ pub fn html(report: &Report, events: &[Event], log: &[String]) -> String {
         format!("<tr><td>{:.3} s</td>{cells}</tr>\n", event.at_ms as f64 / 1000.0)
     };
     let rows: String = events.iter().map(row).collect();
-    let replay =
-        report.replay.as_ref().map(|command| format!("<h2>Replay</h2><pre>{}</pre>", escape(command)));
-    let [check, detail, log] = [&report.check, &report.detail, &log.join("\n")].map(|text| escape(text));
-    format!(
-        "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><title>Failed check: {check}</title>\
-         <style>{STYLE}</style>\n<h1>Failed check: {check}</h1><pre>{detail}</pre>\n\
-         <table><tr><th>time</th>{header}</tr>\n{rows}</table>\n{}<h2>Log</h2><pre>{log}</pre></html>\n",
-        replay.unwrap_or_default()
-    )
+    format!("<table><caption>{title}</caption><tr><th>time</th>{header}</tr>\n{rows}</table>")
 }
 
 fn lane(event: &Event) -> Option<&str> {
@@ -98,4 +120,15 @@ fn lane(event: &Event) -> Option<&str> {
 fn escape(text: &str) -> String {
     let text = text.replace(|c: char| c.is_control() && c != '\n', " ");
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_junit_report_lists_what_is_masked() {
+        assert!(junit(&[], "App <a>").contains("<system-out>App &lt;a&gt;</system-out>\n</testsuite>"));
+        assert!(!junit(&[], "").contains("system-out"));
+    }
 }

@@ -6,7 +6,7 @@ use api::meta;
 use bytes::Bytes;
 use serde_json::Value;
 
-use crate::Failure;
+use crate::{Failure, call::LEADER_ANNOTATION};
 
 /// The registry stores an object as this tag, a four-byte offset and JSON.
 const OBJECT_TAG: &[u8] = b"KTJ1";
@@ -32,21 +32,9 @@ impl Change<'_> {
     pub(crate) fn is_garbage(&self) -> bool {
         let is_deleted =
             |owner: &Value| owner["uid"].as_str().is_some_and(|uid| self.objects.deleted.contains(uid));
-        let owners = self.after.and_then(|object| object["metadata"]["ownerReferences"].as_array());
+        let object = self.after.or(self.before.as_ref());
+        let owners = object.and_then(|object| object["metadata"]["ownerReferences"].as_array());
         owners.is_some_and(|owners| !owners.is_empty() && owners.iter().all(is_deleted))
-    }
-
-    /// Whether a namespaced object was deleted, and neither an owner nor its namespace can be the reason.
-    pub(crate) fn is_direct_deletion(&self) -> bool {
-        let (Some(object), None) = (&self.before, self.after) else { return false };
-        let is_its_namespace =
-            |other: &&Value| kind(other) == "Namespace" && meta::name(other) == meta::namespace(object);
-        object["metadata"]["ownerReferences"].is_null()
-            && self
-                .objects
-                .iter()
-                .find(is_its_namespace)
-                .is_some_and(|namespace| !meta::is_terminating(namespace))
     }
 }
 
@@ -90,6 +78,12 @@ pub(crate) fn built_in_kind(object: &Value) -> &str {
     let version = object["apiVersion"].as_str().unwrap_or("v1");
     let name = api::GroupVersionKind::from_api_version(version, kind(object));
     if api::schema::Table::builtin().kind(&name).is_some() { kind(object) } else { "" }
+}
+
+/// Whether the object depends on the time or on the number of attempts, even with a correct controller.
+pub(crate) fn is_housekeeping(object: &Value) -> bool {
+    matches!(built_in_kind(object), "ControllerRevision" | "Event" | "IPAddress" | "Lease")
+        || object["metadata"]["annotations"][LEADER_ANNOTATION].is_string()
 }
 
 /// Returns a description such as `Job default/backup`.

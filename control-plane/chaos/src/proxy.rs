@@ -19,7 +19,7 @@ use tonic::{Code, Status, body::Body, metadata::MetadataValue};
 use crate::{
     Call, Disruption, Run, Scheduled, Shared, Target, Topic, call,
     faults::Action,
-    limits::{BODY_BYTES_MAX, POLL, SINGLE_FAULT_MS, WORKLOAD_RETRY},
+    limits::{BODY_BYTES_MAX, BODY_CHARS_SHOWN, POLL, SINGLE_FAULT_MS, WORKLOAD_RETRY},
     run::Milestone,
 };
 
@@ -27,6 +27,14 @@ use crate::{
 pub type Reply = Result<Response<Body>, Status>;
 /// The resources watched on one stream.
 type Watched = Arc<Mutex<BTreeSet<String>>>;
+
+/// A write that has timed out, but is still on its way to the server.
+pub(crate) struct LateWrite {
+    controller: usize,
+    parts: Parts,
+    body: Bytes,
+    at_ms: u64,
+}
 
 /// The connection from the proxy to the API servers.
 pub trait Upstream: Send + Sync {
@@ -46,15 +54,11 @@ pub fn forward<'a>(
 ) -> BoxFuture<'a, Reply> {
     Box::pin(async move {
         let (parts, body) = request.into_parts();
-        let (call, body) = if call::grpc_method(&parts) == Some("Watch") {
-            (Call::of(&parts, &[]), body)
-        } else {
-            let bytes = read(body).await?;
-            (
-                Call::of(&parts, &bytes).detect_lock(&bytes, &mut run.lock().leader_lock),
-                Body::new(Full::new(bytes)),
-            )
+        let (bytes, stream) = match call::grpc_method(&parts) {
+            Some("Watch") => (Bytes::new(), Some(body)),
+            _ => (read(body).await?, None),
         };
+        let call = Call::of(&parts, &bytes).detect_lock(&bytes, &mut run.lock().leader_lock);
         // Faults apply to HTTP streams. Fabric8 repeats a watch over HTTP if its WebSocket handshake gets status
         // 200, but only once that response has ended.
         let upgrade = parts.headers.get(UPGRADE).map(HeaderValue::as_bytes);
@@ -62,18 +66,48 @@ pub fn forward<'a>(
             return Ok(Response::default());
         }
         let fault = run.lock().before_request(client, &call);
-        let exchange = Exchange { run, client, upstream, call, parts };
+        let exchange = Exchange { run, client, upstream, call, parts, bytes };
+        let body = stream.unwrap_or_else(|| exchange.body());
         match (client, fault) {
-            (None, _) if exchange.call.is_write() => exchange.write_for_workload(body).await,
+            (None, _) if exchange.call.is_write() => exchange.write_for_workload().await,
             (None, _) => exchange.send(&exchange.parts, body).await,
-            (Some(controller), Some(fault)) => {
-                exchange.inject(controller, body, fault.action, fault.for_ms).await
-            }
+            (Some(controller), Some(fault)) => exchange.inject(controller, fault.action, fault.for_ms).await,
             (Some(controller), None) if exchange.call.verb == "watch" => {
                 exchange.watch(controller, body).await
             }
             (Some(controller), None) => exchange.send_or_list_stale(controller, body).await,
         }
+    })
+}
+
+/// Executes a write of `controller` that timed out earlier, once it has been retried or the run's timeout has
+/// passed. A driver that injects late writes calls this periodically.
+pub fn execute_late_write<'a>(
+    run: &'a Shared,
+    controller: usize,
+    upstream: &'a dyn Upstream,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move {
+        let exchange = {
+            let mut state = run.lock();
+            let Some(index) = state.late_writes.iter().position(|write| {
+                let retry = (controller, Call::of(&write.parts, &write.body).target());
+                let is_pending = state.activity.awaited_retries.contains(&retry);
+                let wait_ms = if is_pending { state.criteria.patience.timeout_ms } else { 0 };
+                write.controller == controller && state.now_ms() >= write.at_ms + wait_ms
+            }) else {
+                return;
+            };
+            let LateWrite { parts, body, .. } = state.late_writes.remove(index);
+            let call = Call::of(&parts, &body);
+            state.fault(format!("the `{call}` that timed out reaches the server"), 0);
+            Exchange { run, client: Some(controller), upstream, call, parts, bytes: body }
+        };
+        // The controller never sees this response, so it changes nothing about its retries.
+        let request = Request::from_parts(exchange.parts.clone(), exchange.body());
+        let reply = async { outcome(upstream.send(request).await?).await }.await;
+        let (Ok((_, status)) | Err(status)) = &reply;
+        exchange.note(&mut run.lock(), status);
     })
 }
 
@@ -83,12 +117,18 @@ struct Exchange<'a> {
     upstream: &'a dyn Upstream,
     call: Call,
     parts: Parts,
+    /// The request's body, unless that is a stream.
+    bytes: Bytes,
 }
 
 impl Exchange<'_> {
+    fn body(&self) -> Body {
+        Body::new(Full::new(self.bytes.clone()))
+    }
+
     /// Lets a controller's fault precede the write that triggers it. Retries status 500, which the controller's
     /// webhook causes while it is down. The run's timeout bounds both waits.
-    async fn write_for_workload(&self, body: Body) -> Reply {
+    async fn write_for_workload(&self) -> Reply {
         let is_due = |run: &Run| {
             run.scheduled
                 .iter()
@@ -97,9 +137,8 @@ impl Exchange<'_> {
         while is_due(&self.run.lock()) {
             sleep(POLL).await;
         }
-        let bytes = read(body).await?;
         loop {
-            let response = self.send(&self.parts, Body::new(Full::new(bytes.clone()))).await?;
+            let response = self.send(&self.parts, self.body()).await?;
             if response.status() != StatusCode::INTERNAL_SERVER_ERROR || !self.run.lock().outcome.has_faults()
             {
                 return Ok(response);
@@ -108,7 +147,7 @@ impl Exchange<'_> {
         }
     }
 
-    async fn inject(&self, controller: usize, body: Body, action: Action, for_ms: u64) -> Reply {
+    async fn inject(&self, controller: usize, action: Action, for_ms: u64) -> Reply {
         let Self { run, call, parts, .. } = self;
         let fail = |text: String| {
             let mut run = run.lock();
@@ -123,22 +162,41 @@ impl Exchange<'_> {
                 None => respond(StatusCode::INTERNAL_SERVER_ERROR, &failure(500, "InternalError", message)),
             });
         }
+        if action == Action::ExecuteLate {
+            fail(format!("`{call}` times out with status 504"));
+            let (mut run, parts, body) = (run.lock(), parts.clone(), self.bytes.clone());
+            let at_ms = run.now_ms() + for_ms;
+            run.late_writes.push(LateWrite { controller, parts, body, at_ms });
+            let message = "Timeout: request did not complete within the allotted timeout";
+            return Ok(respond(StatusCode::GATEWAY_TIMEOUT, &failure(504, "Timeout", message)));
+        }
         if action == Action::Delay {
             run.lock().fault(format!("`{call}` is delayed by {for_ms} ms"), for_ms);
             sleep(Duration::from_millis(for_ms)).await;
-            return self.send(parts, body).await;
+            return self.send(parts, self.body()).await;
         }
-        let response = self.send(parts, body).await?;
-        if let Action::Crash { stale_at } = action {
-            // A plain crash would pass without testing the stale list.
-            if stale_at.is_some_and(|index| index >= run.lock().milestones.len()) {
-                return Ok(response);
+        let response = self.send(parts, self.body()).await?;
+        let stale_at = match action {
+            Action::Crash { stale_at } => stale_at,
+            Action::KillLeader => None,
+            _ => {
+                if action == Action::KillServer {
+                    let (how, target) = (Disruption::Kill, Target::ControllersServer);
+                    run.lock().schedule(Scheduled { at_ms: 0, for_ms, how, target, controller });
+                    while run.lock().scheduled.iter().any(|fault| fault.target == target) {
+                        sleep(POLL).await;
+                    }
+                }
+                fail(format!("the response to `{call}` is lost"));
+                return Err(Status::unavailable("the response was lost"));
             }
-            crash(&mut run.lock(), controller, for_ms, stale_at);
-            return std::future::pending().await;
+        };
+        // A plain crash would pass without testing the stale list.
+        if stale_at.is_some_and(|index| index >= run.lock().milestones.len()) {
+            return Ok(response);
         }
-        fail(format!("the response to `{call}` is lost"));
-        Err(Status::unavailable("the response was lost"))
+        crash(&mut run.lock(), controller, for_ms, stale_at);
+        std::future::pending().await
     }
 
     async fn send_or_list_stale(&self, controller: usize, body: Body) -> Reply {
@@ -149,6 +207,7 @@ impl Exchange<'_> {
                 let mut run = self.run.lock();
                 let text = format!("`{}` is served by a server that lags at revision {revision}", self.call);
                 run.fault(text, SINGLE_FAULT_MS);
+                run.outcome.has_stale_list = true;
                 let until_ms = run.now_ms() + SINGLE_FAULT_MS;
                 let fault = run.watch_faults.entry(self.call.resource.clone()).or_default();
                 fault.held_until_ms = fault.held_until_ms.max(until_ms);
@@ -164,7 +223,7 @@ impl Exchange<'_> {
             return None;
         }
         let mut run = self.run.lock();
-        run.outcome.profile.accepts_stale_lists = true;
+        run.outcome.profile.listed_at_any_revision.insert(self.call.resource.clone());
         let (now_ms, lag_ms) = (run.now_ms(), run.takeover_ms() + SINGLE_FAULT_MS);
         let (Milestone { revision, resource, .. }, until_ms) = run.stale_lists.get_mut(&controller)?;
         if now_ms >= *until_ms.get_or_insert(now_ms + lag_ms)
@@ -262,19 +321,30 @@ impl Exchange<'_> {
         };
         match self.client {
             Some(index) if is_transient => _ = run.activity.awaited_retries.insert((index, call.target())),
-            Some(index) => _ = run.activity.awaited_retries.remove(&(index, call.target())),
-            None => {}
+            // The retry is only the first request of a new attempt.
+            Some(index) if run.activity.awaited_retries.remove(&(index, call.target())) => run.stay_busy(0),
+            _ => {}
         }
+        self.note(run, status);
+    }
+
+    fn note(&self, run: &mut Run, status: &Status) {
+        let call = &self.call;
         if call.is_write() || !matches!(status.code(), Code::Ok | Code::NotFound) {
             let outcome = if status.code() == Code::Ok { "ok" } else { status.message() };
-            run.note(Topic::Client(run.name(self.client).to_owned()), format!("{call} -> {outcome}"));
+            let body = if run.criteria.shows_bodies { show(&self.bytes) } else { String::new() };
+            run.note_request(
+                Topic::Client(run.name(self.client).to_owned()),
+                format!("{call} -> {outcome}"),
+                body,
+            );
         }
     }
 }
 
 fn crash(run: &mut Run, controller: usize, for_ms: u64, stale_at: Option<usize>) {
     let (how, target) = (Disruption::Kill, Target::Controller);
-    run.scheduled.push(Scheduled { at_ms: 0, for_ms, how, target, controller });
+    run.schedule(Scheduled { at_ms: 0, for_ms, how, target, controller });
     if let Some(milestone) = stale_at.and_then(|index| run.milestones.get(index).cloned()) {
         run.stale_lists.insert(controller, (milestone, None));
     }
@@ -321,12 +391,26 @@ async fn outcome(response: Response<Body>) -> Result<(Response<Body>, Status), S
     };
     let (parts, body) = response.into_parts();
     let bytes = read(body).await?;
-    let kind = api::GroupVersionKind::from_api_version("v1", "Status");
-    let status: Value = api::json::from_slice(&bytes)
-        .or_else(|_| api::protobuf::decode(api::schema::Table::builtin(), &kind, &bytes))
-        .unwrap_or_default();
+    let status = decode(&bytes).unwrap_or_default();
     let status = Status::new(code, status["message"].as_str().unwrap_or(&parts.status.to_string()));
     Ok((Response::from_parts(parts, Body::new(Full::new(bytes))), status))
+}
+
+/// Decodes JSON, or protobuf that names its kind or is a Status.
+fn decode(body: &[u8]) -> Option<Value> {
+    let kind = api::GroupVersionKind::from_api_version("v1", "Status");
+    api::json::from_slice(body)
+        .or_else(|_| api::protobuf::decode(api::schema::Table::builtin(), &kind, body))
+        .ok()
+}
+
+/// Renders a request body for the timeline.
+fn show(body: &[u8]) -> String {
+    let Some(mut document) = decode(body) else {
+        return String::from_utf8_lossy(body).chars().take(BODY_CHARS_SHOWN).collect();
+    };
+    document.get_mut("metadata").and_then(Value::as_object_mut).map(|fields| fields.remove("managedFields"));
+    format!("{document:#}").chars().take(BODY_CHARS_SHOWN).collect()
 }
 
 async fn read(body: Body) -> Result<Bytes, Status> {
@@ -363,7 +447,7 @@ fn respond(code: StatusCode, json: &Value) -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Criteria, Faults, Injection, Objects, Planner, Topology};
+    use crate::{Author, Criteria, Faults, Injection, Kind, Objects, Patience, Planner, Topology};
 
     struct Server;
 
@@ -380,7 +464,9 @@ mod tests {
         forward(run, client, &Server, request.body(Body::new(object.to_string())).unwrap()).await.unwrap();
         if !object.is_null() {
             let value = format!("KTJ10000{object}");
-            run.lock().observe(&Objects::default().apply(&Bytes::new(), value.as_bytes(), 1).unwrap());
+            let mut objects = Objects::default();
+            run.lock()
+                .observe(&objects.apply(&Bytes::new(), value.as_bytes(), 1).unwrap(), Author::Controller);
         }
     }
 
@@ -392,7 +478,7 @@ mod tests {
         let mut profile = run.lock().finish(Ok(())).profile;
         profile.defer_repetitions();
         let topology = Topology { servers: 0, nodes: 0, controllers: 1 };
-        Planner { faults, profile: &profile, topology }.enumerate()
+        Planner { faults, profile: &profile, topology }.prioritize()
     }
 
     #[tokio::test]
@@ -423,7 +509,8 @@ mod tests {
             let run = start(&[]);
             send(&run, Some(0), &format!("PUT {path}"), &object).await;
             send(&run, Some(0), &format!("GET {path}"), &Value::Null).await;
-            assert!(run.lock().summary().0.is_empty() && run.lock().outcome.profile.requests.is_empty());
+            assert!(run.lock().outcome.recording.steps[0].writes.is_empty());
+            assert!(run.lock().outcome.profile.requests.is_empty());
             assert_eq!(run.lock().takeover_ms(), pause_ms);
             send(&run, Some(0), "POST secrets", &json!({"kind": "Secret"})).await;
 
@@ -436,8 +523,8 @@ mod tests {
     #[tokio::test]
     async fn every_step_is_tried_before_repeated_updates() {
         let run = start(&[]);
-        for step in [1, 2] {
-            run.lock().start_step(step, Criteria::default());
+        for _ in [1, 2] {
+            run.lock().next_step(Patience::default());
             for _ in 0..2 {
                 send(&run, Some(0), "PUT secrets/a", &json!({"kind": "Secret"})).await;
             }
@@ -445,6 +532,37 @@ mod tests {
         let plans = plans(&run, &Faults::none().crashes());
         let order: Vec<_> = plans.iter().map(|plan| (plan.trigger.step, plan.trigger.number)).collect();
         assert_eq!(order, [(1, 1), (2, 1), (1, 2), (2, 2)]);
+    }
+
+    #[tokio::test]
+    async fn every_kind_is_tried_at_a_creation_first() {
+        let run = start(&[]);
+        for line in ["GET secrets", "PUT secrets/a", "POST secrets"] {
+            send(&run, Some(0), line, &json!({"kind": "Secret"})).await;
+        }
+        let plans = plans(&run, &Kind::select([Kind::Rejection, Kind::LeaderKill, Kind::Failover]));
+        let order: Vec<_> = plans.iter().map(|plan| (plan.kind(), plan.trigger.verb.as_str())).collect();
+        let [reject, kill] = [Kind::Rejection, Kind::LeaderKill].map(|kind| move |verb| (kind, verb));
+        assert_eq!(
+            order,
+            [reject("create"), kill("create"), reject("update"), reject("list"), kill("update")]
+        );
+    }
+
+    #[tokio::test]
+    async fn a_late_write_waits_for_its_retry() {
+        let run = start(&[]);
+        send(&run, Some(0), "DELETE secrets/a", &json!({"kind": "Secret"})).await;
+        let run = start(&plans(&run, &Kind::select([Kind::LateWrite])));
+        run.lock().criteria.patience.timeout_ms = 600_000;
+        for executed in [0, 2] {
+            send(&run, Some(0), "DELETE secrets/a", &Value::Null).await;
+            run.lock().started -= Duration::from_millis(SINGLE_FAULT_MS);
+            execute_late_write(&run, 0, &Server).await;
+            let mut run = run.lock();
+            assert_eq!(run.outcome.events.iter().filter(|it| it.text.ends_with("-> ok")).count(), executed);
+            assert_eq!(run.verdict(Ok(())).is_some(), executed > 0);
+        }
     }
 
     #[tokio::test]

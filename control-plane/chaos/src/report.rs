@@ -33,6 +33,10 @@ pub struct Event {
     pub(crate) at_ms: u64,
     pub(crate) text: String,
     pub(crate) topic: Topic,
+    /// The step of the workload.
+    pub(crate) step: usize,
+    /// The body of a request, if the run records bodies.
+    pub(crate) body: String,
 }
 
 /// The source of an [`Event`].
@@ -55,12 +59,25 @@ pub struct Failure {
     pub check: String,
     /// What was observed.
     pub detail: String,
+    /// The objects and fields concerned.
+    pub subjects: Vec<String>,
+    /// Whether no later write can repair it.
+    pub is_permanent: bool,
 }
 
 impl Failure {
     /// A violation of the invariant `check`.
     pub fn new(check: &str, detail: impl fmt::Display) -> Self {
-        Self { check: check.to_owned(), detail: detail.to_string() }
+        Self {
+            check: check.to_owned(),
+            detail: detail.to_string(),
+            subjects: Vec::new(),
+            is_permanent: false,
+        }
+    }
+
+    pub(crate) fn permanent(self) -> Self {
+        Self { is_permanent: true, ..self }
     }
 
     /// The run could not be set up.
@@ -97,7 +114,7 @@ impl Report {
 }
 
 impl From<Failure> for Report {
-    fn from(Failure { check, detail }: Failure) -> Self {
+    fn from(Failure { check, detail, .. }: Failure) -> Self {
         Self { check, detail, ..Self::default() }
     }
 }

@@ -1,19 +1,41 @@
 //! The state of one run: it starts each planned fault at its trigger, and records the timeline.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Instant,
+};
 
 use api::meta;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::sync::Notify;
 
 use crate::{
-    Call, Criteria, Disruption, Event, Failure, Injection, Profile, Summary, Target, Topic,
+    Author, Call, Disruption, Event, Expected, Failure, Injection, Kind, Patience, Profile, Recording,
+    Target, Topic,
     faults::{Action, Trigger},
     limits::{EVENTS_MAX, LOOP_EXITS, POLLING_AFTER_MS, RESTART_MS},
     objects::{self, Change},
-    summary,
-    verdict::Activity,
+    pace::{Activity, End},
+    proxy::LateWrite,
+    recording::{Step, Write},
+    verdict,
 };
+
+/// What a run must achieve, and how long it may take.
+#[derive(Clone, Default)]
+pub struct Criteria {
+    /// The results of the fault-free runs.
+    pub expected: Arc<Expected>,
+    /// Kinds (`Job`) and fields (`Job.status`) that the automatic checks ignore. `*` matches every kind.
+    pub ignored: Vec<String>,
+    /// The timeouts of the first step.
+    pub patience: Patience,
+    /// Whether the timeline includes request bodies, which need not be deterministic.
+    pub shows_bodies: bool,
+}
 
 /// A run that the driver and the proxies share.
 pub type Shared = Arc<Mutex<Run>>;
@@ -23,6 +45,9 @@ pub type Shared = Arc<Mutex<Run>>;
 pub struct Run {
     /// Process faults that the driver must inject.
     pub scheduled: Vec<Scheduled>,
+    /// Signals a new element of `scheduled`.
+    pub wakeup: Arc<Notify>,
+    pub(crate) late_writes: Vec<LateWrite>,
     pub(crate) outcome: Outcome,
     pub(crate) activity: Activity,
     pub(crate) watch_faults: BTreeMap<String, WatchFault>,
@@ -42,15 +67,18 @@ pub struct Run {
     /// The name of the Lease that was last requested.
     pub(crate) lease: String,
     pub(crate) started: Instant,
-    criteria: Criteria,
+    pub(crate) criteria: Criteria,
+    /// The verdict on the recording, until the next change.
+    judged: Option<Result<(), Failure>>,
+    /// The UIDs of the objects that clients have written.
+    recorded: BTreeSet<String>,
+    step_started_ms: u64,
     controllers: Vec<String>,
     plan: Vec<Injection>,
-    step: usize,
     counts: BTreeMap<(bool, String), usize>,
     /// The number of requests in the profile, without trailing polling.
     useful_requests: usize,
     last_writer: usize,
-    exits: usize,
 }
 
 /// The result of a [`Run`].
@@ -62,10 +90,14 @@ pub struct Outcome {
     pub events: Vec<Event>,
     /// The planned faults whose triggers occurred.
     pub triggered: Vec<Injection>,
+    /// Whether a list was served from the past.
+    pub has_stale_list: bool,
     /// The clients' requests.
     pub profile: Profile,
-    /// The objects that changed.
-    pub summary: Summary,
+    /// The input of the verdict.
+    pub recording: Recording,
+    /// The length of each step that was started.
+    pub steps_ms: Vec<u64>,
     /// The rules in [`Criteria::ignored`] that have matched an object.
     pub matched_rules: Vec<String>,
     /// The length of the run.
@@ -110,6 +142,20 @@ impl Outcome {
     pub fn has_faults(&self) -> bool {
         self.events.iter().any(|event| event.topic == Topic::Fault)
     }
+
+    /// Whether every fault of the plan took effect. A crash is only the preparation of a stale list.
+    pub fn has_all_faults(&self, plan: &[Injection]) -> bool {
+        let needs_stale_list = plan.iter().any(|fault| fault.kind() == Kind::StaleList);
+        self.has_faults() && self.triggered.len() == plan.len() && (self.has_stale_list || !needs_stale_list)
+    }
+
+    /// Returns a value that is equal for failures that affect the same objects and fields, after faults at the
+    /// same requests. It ignores the kinds of the faults: a crash and a lost response often hit the same bug.
+    pub fn cause(&self) -> Option<impl PartialEq + '_> {
+        let failure = self.failure.as_ref()?;
+        let places: BTreeSet<_> = self.triggered.iter().map(Injection::place).collect();
+        Some((&failure.check, &failure.subjects, places))
+    }
 }
 
 impl AsRef<Self> for Outcome {
@@ -121,9 +167,12 @@ impl AsRef<Self> for Outcome {
 impl Run {
     /// Starts the clock of a run whose controller processes have these names.
     pub fn start(plan: &[Injection], controllers: Vec<String>, criteria: Criteria) -> Shared {
+        let recording = Recording { ignored: criteria.ignored.clone(), steps: vec![Step::default()] };
         Arc::new(Mutex::new(Self {
             scheduled: Vec::new(),
-            outcome: Outcome::default(),
+            wakeup: Arc::default(),
+            late_writes: Vec::new(),
+            outcome: Outcome { recording, ..Outcome::default() },
             activity: Activity::default(),
             watch_faults: BTreeMap::new(),
             expired: BTreeMap::new(),
@@ -135,21 +184,23 @@ impl Run {
             lease: String::new(),
             started: Instant::now(),
             criteria,
+            judged: None,
+            recorded: BTreeSet::new(),
+            step_started_ms: 0,
             controllers,
             plan: plan.to_vec(),
-            step: 0,
             counts: BTreeMap::new(),
             useful_requests: 0,
             last_writer: 0,
-            exits: 0,
         }))
     }
 
     /// Starts a further step of the workload, which gets its own verdict.
-    pub fn start_step(&mut self, step: usize, criteria: Criteria) {
-        self.step = step;
+    pub fn next_step(&mut self, patience: Patience) {
+        self.end_step();
+        self.outcome.recording.steps.push(Step::default());
         self.counts.clear();
-        (self.criteria, self.activity.automatic) = (criteria, None);
+        (self.criteria.patience, self.judged) = (patience, None);
         self.activity.awaited_retries.clear();
         self.stay_busy(0);
     }
@@ -157,11 +208,6 @@ impl Run {
     /// Discards the faults that have not been triggered.
     pub fn disarm(&mut self) {
         self.plan.clear();
-    }
-
-    /// Returns the objects that have changed so far.
-    pub fn summary(&self) -> &Summary {
-        &self.outcome.summary
     }
 
     /// Returns the time since the run started.
@@ -176,8 +222,18 @@ impl Run {
 
     /// Adds an event to the timeline.
     pub fn note(&mut self, topic: Topic, text: String) {
+        self.note_request(topic, text, String::new());
+    }
+
+    pub(crate) fn note_request(&mut self, topic: Topic, text: String, body: String) {
         if self.outcome.events.len() < EVENTS_MAX {
-            self.outcome.events.push(Event { at_ms: self.now_ms(), text, topic });
+            self.outcome.events.push(Event {
+                at_ms: self.now_ms(),
+                text,
+                topic,
+                step: self.step_number(),
+                body,
+            });
         } else {
             self.fail(Failure::new("writes stop", format!("the run has more than {EVENTS_MAX} events")));
         }
@@ -216,24 +272,26 @@ impl Run {
     pub fn exited(&mut self, controller: usize, how: &str) {
         let name = self.name(Some(controller)).to_owned();
         self.note(Topic::Client(name.clone()), how.to_owned());
-        self.exits += usize::from(self.now_ms() >= self.activity.faults_until_ms);
         if self.outcome.triggered.is_empty() {
             self.fail(Failure::new("ended", format!("{name} {how}")));
-        } else if self.exits >= LOOP_EXITS {
-            self.fail(Failure::new(
-                "crash loop",
-                format!("{name} {how}, {LOOP_EXITS} times since the last fault"),
-            ));
+        } else if self.now_ms() >= self.activity.faults_until_ms {
+            self.step().exits.push(format!("{name} {how}"));
+            if self.step().exits.len() == LOOP_EXITS {
+                self.abort();
+            }
         }
         self.restarting(controller, RESTART_MS);
     }
 
     /// Records a store change.
-    pub fn observe(&mut self, change: &Change<'_>) {
+    pub fn observe(&mut self, change: &Change<'_>, author: Author) {
         let Some(object) = change.after.or(change.before.as_ref()) else { return };
         if objects::kind(object) == "Lease" && meta::name(object) == self.lease {
             let seconds = object["spec"]["leaseDurationSeconds"].as_u64().unwrap_or_default();
             self.outcome.profile.lease_seconds = self.outcome.profile.lease_seconds.max(seconds);
+        }
+        if objects::is_housekeeping(object) {
+            return;
         }
         let event = match (&change.before, change.after) {
             (None, _) => Some("exists"),
@@ -242,18 +300,18 @@ impl Run {
                 (meta::is_terminating(object) && !meta::is_terminating(before)).then_some("is terminating")
             }
         };
-        for rule in &self.criteria.ignored {
-            if !self.outcome.matched_rules.contains(rule) && summary::is_matched(rule, object) {
-                self.outcome.matched_rules.push(rule.clone());
-            }
+        let is_compared = self.record(change, object, author);
+        let name = objects::describe(object, meta::name(object));
+        if let Some(event) = event.filter(|_| is_compared || objects::kind(object) == "Pod") {
+            self.note(Topic::Store, format!("{name} {event}"));
         }
-        let group = self.outcome.summary.record(change, &self.criteria.ignored);
-        if let Some(event) = event.filter(|_| group.is_some() || objects::kind(object) == "Pod") {
-            self.note(Topic::Store, format!("{} {event}", objects::describe(object, meta::name(object))));
+        if !is_compared {
+            return;
         }
-        let Some(group) = group else { return };
-        *self.activity.changes.entry(group).or_default() += 1;
-        (self.activity.changed_ms, self.activity.automatic) = (self.now_ms(), None);
+        if author != Author::Cluster {
+            *self.activity.changes.entry(verdict::group(object)).or_default() += 1;
+            self.activity.changed_ms = self.now_ms();
+        }
         self.useful_requests = self.outcome.profile.requests.len();
         self.revision = Some(change.revision);
         if event.is_some() || change.before.as_ref().map(meta::generation) != Some(meta::generation(object)) {
@@ -267,10 +325,18 @@ impl Run {
     /// Returns the verdict once the run can end. `checks` is the current result of the driver's own checks,
     /// which must fail while the workload runs.
     pub fn verdict(&mut self, checks: Result<(), Failure>) -> Option<Result<(), Failure>> {
-        if !self.scheduled.is_empty() {
+        if !self.scheduled.is_empty() || !self.late_writes.is_empty() {
             return None;
         }
-        self.activity.verdict(self.now_ms(), &self.criteria, &self.outcome.summary, checks)
+        let (now_ms, Criteria { expected, patience, .. }) = (self.now_ms(), &self.criteria);
+        let verdict = || self.judged.get_or_insert_with(|| expected.check(&self.outcome.recording)).clone();
+        match self.activity.end(now_ms, *patience, checks, verdict)? {
+            End::Judged(verdict) => Some(verdict),
+            End::WriteLoop => {
+                self.step().is_endless = true;
+                Some(self.criteria.expected.check(&self.outcome.recording))
+            }
+        }
     }
 
     /// Ends the run.
@@ -279,10 +345,19 @@ impl Run {
             self.fail(failure);
         }
         let end = self.failure().map_or("all checks pass".to_owned(), |why| format!("{:?} fails", why.check));
-        let mut outcome = Outcome { duration_ms: self.now_ms(), ..std::mem::take(&mut self.outcome) };
-        outcome.events.push(Event { at_ms: outcome.duration_ms, text: end, topic: Topic::Verdict });
+        let (at_ms, step) = (self.now_ms(), self.step_number());
+        self.end_step();
+        // Tasks can outlive the verdict, and must still find a step to record in.
+        let recording = Recording { steps: vec![Step::default()], ..Recording::default() };
+        let mut outcome = std::mem::replace(&mut self.outcome, Outcome { recording, ..Outcome::default() });
+        outcome.duration_ms = at_ms;
+        outcome.events.push(Event { at_ms, text: end, topic: Topic::Verdict, step, body: String::new() });
         outcome.profile.requests.truncate(self.useful_requests);
-        outcome.profile.milestones = (0..self.milestones.len()).collect();
+        let listed = &outcome.profile.listed_at_any_revision;
+        let can_lag =
+            |it: &Milestone| it.resource.as_ref().map_or(!listed.is_empty(), |it| listed.contains(it));
+        outcome.profile.milestones =
+            (0..self.milestones.len()).filter(|at| can_lag(&self.milestones[*at])).collect();
         outcome.profile.milestones.sort_by_key(|index| self.milestones[*index].is_creation);
         outcome
     }
@@ -305,11 +380,11 @@ impl Run {
             }
             None => return None,
         }
+        let step = self.step_number();
         let count = self.counts.entry((client.is_some(), call.operation())).or_default();
         *count += 1;
         let (verb, resource) = (call.verb.clone(), call.resource.clone());
-        let trigger =
-            Trigger { by_controller: client.is_some(), verb, resource, number: *count, step: self.step };
+        let trigger = Trigger { by_controller: client.is_some(), verb, resource, number: *count, step };
         let due: Vec<_> = self.plan.extract_if(.., |injection| injection.trigger == trigger).collect();
         if self.outcome.profile.requests.len() < EVENTS_MAX {
             self.outcome.profile.requests.push(trigger);
@@ -325,9 +400,15 @@ impl Run {
                 &Action::Disrupt { how, target, delay_ms } => {
                     self.stay_busy(delay_ms);
                     let (at_ms, controller) = (self.now_ms() + delay_ms, self.last_writer);
-                    self.scheduled.push(Scheduled { at_ms, for_ms, how, target, controller });
+                    self.schedule(Scheduled { at_ms, for_ms, how, target, controller });
                 }
-                Action::Crash { .. } | Action::LoseResponse | Action::Reject | Action::Delay => {
+                Action::Crash { .. }
+                | Action::LoseResponse
+                | Action::Reject
+                | Action::Delay
+                | Action::ExecuteLate
+                | Action::KillServer
+                | Action::KillLeader => {
                     if of_request.is_some() {
                         continue;
                     }
@@ -344,14 +425,74 @@ impl Run {
         self.stay_busy(for_ms);
         self.activity.faults_ms += for_ms;
         self.activity.faults_until_ms = self.activity.faults_until_ms.max(self.now_ms() + for_ms);
-        self.activity.extensions += 1;
-        self.criteria.quiet_ms = self.criteria.quiet_ms.max(self.criteria.quiet_after_fault_ms);
-        self.exits = 0;
+        self.step().exits.clear();
+    }
+
+    pub(crate) fn schedule(&mut self, fault: Scheduled) {
+        self.scheduled.push(fault);
+        self.wakeup.notify_one();
     }
 
     /// Returns how long a restarted controller may have to wait for its Lease.
     pub(crate) fn takeover_ms(&self) -> u64 {
         if self.outcome.profile.has_leases { self.outcome.profile.takeover_ms() } else { 0 }
+    }
+
+    /// Adds a change to the recording if the verdict needs it. Returns whether it affects a compared field.
+    fn record(&mut self, change: &Change<'_>, object: &Value, author: Author) -> bool {
+        let is_known = self.recorded.contains(meta::uid(object));
+        let (before, after) = (change.before.clone(), change.after.cloned());
+        let (before, after) = (before.unwrap_or_default(), after.unwrap_or_default());
+        let mut write = Write { author, before, after, is_garbage: change.is_garbage() };
+        let is_activity = verdict::is_activity(&write, &self.criteria.ignored);
+        // A node reports its status periodically.
+        if is_activity && objects::built_in_kind(object) != "Node" {
+            self.activity.reacted_ms = self.now_ms();
+        }
+        if author == Author::Cluster && !is_known && !write.before.is_null() && !write.is_deletion() {
+            return false;
+        }
+        for rule in &self.criteria.ignored {
+            if !self.outcome.matched_rules.contains(rule) && verdict::is_matched(rule, object) {
+                self.outcome.matched_rules.push(rule.clone());
+            }
+        }
+        if !is_activity {
+            return false;
+        }
+        for metadata in [&mut write.before, &mut write.after].map(|object| object.get_mut("metadata")) {
+            metadata.and_then(Value::as_object_mut).map(|fields| fields.remove("managedFields"));
+        }
+        self.step().writes.push(write);
+        self.judged = None;
+        if self.step().writes.len() == EVENTS_MAX {
+            self.step().is_endless = true;
+            self.abort();
+        }
+        if author != Author::Cluster {
+            self.recorded.insert(meta::uid(object).to_owned());
+        }
+        self.recorded.contains(meta::uid(object))
+    }
+
+    /// Fails the run with the verdict on the recording, without waiting for the end of the step.
+    fn abort(&mut self) {
+        if let Err(failure) = self.criteria.expected.check(&self.outcome.recording) {
+            self.fail(failure);
+        }
+    }
+
+    fn step(&mut self) -> &mut Step {
+        self.outcome.recording.steps.last_mut().expect("a run always has a step")
+    }
+
+    fn step_number(&self) -> usize {
+        self.outcome.recording.steps.len() - 1
+    }
+
+    fn end_step(&mut self) {
+        let now_ms = self.now_ms();
+        self.outcome.steps_ms.push(now_ms - std::mem::replace(&mut self.step_started_ms, now_ms));
     }
 
     fn hold_watches(&mut self, resource: &str, expire: bool, for_ms: u64) {

@@ -90,6 +90,7 @@ pub(super) fn inject_fault(Shared { run, clients }: &Shared, cluster: &mut Clust
     let (victim, name) = match due.target {
         Target::StoreLeader => (FaultTarget::StoreLeader, "the store's leader".to_owned()),
         Target::Server(index) => (FaultTarget::Server(index), cluster.servers[index].name.clone()),
+        Target::ControllersServer => unreachable!("`Faults` cannot select this fault"),
         Target::Node(index) => (FaultTarget::Node(index), cluster.nodes[index].name.clone()),
         Target::Controller => {
             (FaultTarget::Program(due.controller), run.lock().name(Some(due.controller)).to_owned())

@@ -82,7 +82,7 @@ impl<'a> Runner<'a> {
     fn await_ready(&mut self) -> Result<(), Failure> {
         let mut ready_ms = 0;
         let has_booted = self.cluster.until(BOOT_MS, |cluster| {
-            for change in self.journal.take() {
+            for (change, _) in self.journal.take() {
                 self.state.objects.apply(&change.key, &change.value, change.mod_revision.0)?;
             }
             let nodes = self.state.list::<Node>().iter().filter(|node| client::nodes::is_ready(node)).count();
@@ -139,11 +139,11 @@ impl<'a> Runner<'a> {
         for _ in 0..ms {
             injector::inject_fault(shared, &mut self.cluster);
             self.cluster.pass(1)?;
-            for revision in self.journal.take().chunk_by(|a, b| a.mod_revision == b.mod_revision) {
-                for change in revision {
+            for revision in self.journal.take().chunk_by(|a, b| a.0.mod_revision == b.0.mod_revision) {
+                for (change, author) in revision {
                     let change =
                         self.state.objects.apply(&change.key, &change.value, change.mod_revision.0)?;
-                    shared.run.lock().observe(&change);
+                    shared.run.lock().observe(&change, *author);
                 }
                 self.simulation.always.iter().try_for_each(|check| check(&self.state))?;
             }

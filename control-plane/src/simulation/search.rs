@@ -1,8 +1,8 @@
 //! Runs plans until one fails, shrinks its faults, and verifies that the failure repeats.
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
-use chaos::{Criteria, Event, Expected, Injection, Outcome, Planner, Topology};
+use chaos::{Criteria, Event, Expected, Injection, Outcome, Patience, Planner, Recording, Topology};
 
 use super::{
     Report, Simulation,
@@ -17,6 +17,7 @@ struct Search<'a> {
     runner: &'a mut Runner<'a>,
     checkpoint: Checkpoint,
     criteria: Criteria,
+    fault_free: Vec<Recording>,
 }
 
 /// Runs the single-fault plans in `plans`, or all of them, and then the seeds.
@@ -29,13 +30,14 @@ pub(super) fn search(
         let runner = Runner::boot(&simulation, &workload, directory)?;
         let timeout_ms = simulation.convergence_timeout.as_millis().try_into().unwrap_or(u64::MAX);
         let ignored = simulation.ignored.clone();
-        let criteria = Criteria { ignored, quiet_ms: QUIET_MS, timeout_ms, ..Criteria::default() };
+        let patience = Patience { quiet_ms: QUIET_MS, timeout_ms, ..Patience::default() };
+        let criteria = Criteria { ignored, patience, ..Criteria::default() };
         let checkpoint = Checkpoint::new(&runner.cluster, directory)?;
-        let mut search = Search { runner, checkpoint, criteria };
-        let Outcome { profile, summary, .. } = search.run_without_faults(0, LINGER_MS.min(timeout_ms))?;
+        let mut search = Search { runner, checkpoint, criteria, fault_free: Vec::new() };
+        let Outcome { profile, recording, .. } = search.run_without_faults(0, LINGER_MS.min(timeout_ms))?;
         let second = search.run_without_faults(1, LINGER_MS.min(timeout_ms))?;
-        search.criteria.expected.add(summary);
-        search.criteria.expected.add(second.summary);
+        search.fault_free = vec![recording, second.recording];
+        search.criteria.expected = Arc::new(Expected::of(&search.fault_free));
         let (servers, controllers) = (simulation.server_count(), simulation.controllers.len());
         let topology = Topology { servers, nodes: simulation.nodes, controllers };
         let planner = Planner { faults: &simulation.faults, profile: &profile, topology };
@@ -46,7 +48,8 @@ pub(super) fn search(
 
 impl Search<'_> {
     fn run_without_faults(&mut self, seed: u64, linger_ms: u64) -> Result<Outcome, Report> {
-        let criteria = Criteria { expected: Expected::default(), linger_ms, ..self.criteria.clone() };
+        let patience = Patience { linger_ms, ..self.criteria.patience };
+        let criteria = Criteria { expected: Arc::default(), patience, ..self.criteria.clone() };
         let parameters = Parameters { seed, plan: Vec::new(), delay_ms: seed * STAGGER_MS, criteria };
         let first = self.run(&parameters, false)?;
         if seed == 0 || first.failure.is_some() {
@@ -94,7 +97,8 @@ impl Search<'_> {
         let mut run = self.run(&parameters, false)?;
         if run.failure.as_ref().is_some_and(Expected::is_difference) {
             // The difference may be due to chance or to the time that has passed, not to the faults.
-            parameters.criteria.expected.add(self.run_without_faults(2, run.duration_ms)?.summary);
+            let control = self.run_without_faults(2, run.duration_ms)?.recording;
+            parameters.criteria.expected = Arc::new(Expected::of(self.fault_free.iter().chain([&control])));
             run = self.run(&parameters, false)?;
         }
         if run.failure.is_some() {

@@ -74,6 +74,26 @@ fn a_program_that_cannot_be_tested_does_not_pass() -> Result<()> {
 }
 
 #[test]
+fn an_in_cluster_program_runs_from_its_install_manifest_without_root() -> Result<()> {
+    if missing(&[Program("python3"), Program("setpriv")]) {
+        return Ok(());
+    }
+    isolate()?;
+    // That user may not be able to reach the source tree or the binary by their paths.
+    let script = r#"cp "${CONTROLLER%/*}"/{in-cluster.py,install.yaml,crash.json} . && chmod -R a+rwX .
+        [ "$(id -u)" != 0 ] || user='setpriv --reuid 65534 --regid 65534 --clear-groups'
+        cat install.yaml <(echo ---) config/* | $user /proc/self/fd/3 chaos --install - --nodes 0 \
+            --workload steps/1-create.yaml --replay crash.json -- python3 in-cluster.py --last \
+            3<"$(command -v kontiki)"
+        test -s chaos-report/standard-input.yaml -a ! -e /shop -a ! -e /tmp/serving-certs"#;
+    let dir = tempfile::tempdir()?;
+    let printed = shell(dir.path(), script, 0)?;
+    ensure!(printed.contains("1 passed"), "{printed}");
+    ensure!(printed.matches("skipping the unknown kind Certificate").count() == 1, "{printed}");
+    Ok(())
+}
+
+#[test]
 fn no_process_outlives_the_command() -> Result<()> {
     isolate()?;
     // A grandchild holds the pipe open for as long as it lives.

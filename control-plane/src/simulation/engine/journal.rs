@@ -2,9 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::StreamExt as _;
+use chaos::Author;
 use parking_lot::Mutex;
-use store_client::{KeyRange, KeyValue, Kv, Revision, Watch, WatchMessage};
+use store_client::{KeyValue, Revision};
 
 use super::{Failure, limits::SAMPLE_MS};
 
@@ -16,7 +16,7 @@ pub struct Journal(Arc<Mutex<Recorded>>);
 struct Recorded {
     revision: i64,
     /// The recorded changes, drained by the simulation driver at every step.
-    changes: Vec<KeyValue>,
+    changes: Vec<(KeyValue, Author)>,
     last_error: String,
 }
 
@@ -31,7 +31,7 @@ impl Journal {
     }
 
     /// Removes and returns the changes that were recorded since the last call.
-    pub fn take(&self) -> Vec<KeyValue> {
+    pub fn take(&self) -> Vec<(KeyValue, Author)> {
         std::mem::take(&mut self.0.lock().changes)
     }
 
@@ -47,24 +47,14 @@ impl Journal {
     /// Watches the store and returns the reason why the watch ended.
     async fn follow(&self, store: &store::Handle) -> String {
         let start = Revision(self.0.lock().revision + 1);
-        let all = Watch::new(KeyRange::From(Vec::new().into()), start);
-        let mut messages = match Kv::watch(store, all).await {
-            Ok(messages) => messages,
-            Err(why) => return why.to_string(),
+        let mut receive = |revision: Revision, changes: Vec<(KeyValue, Author)>| {
+            let mut recorded = self.0.lock();
+            let seen = recorded.revision;
+            recorded.changes.extend(changes.into_iter().filter(|(kv, _)| kv.mod_revision.0 > seen));
+            recorded.revision = seen.max(revision.0);
+            Ok(())
         };
-        while let Some(message) = messages.next().await {
-            match message {
-                Ok(WatchMessage::Changes { revision, changes }) => {
-                    let mut recorded = self.0.lock();
-                    let seen = recorded.revision;
-                    let changes = changes.into_iter().map(|change| change.kv);
-                    recorded.changes.extend(changes.filter(|kv| kv.mod_revision.0 > seen));
-                    recorded.revision = seen.max(revision.0);
-                }
-                Ok(WatchMessage::Created { .. } | WatchMessage::Progress { .. }) => {}
-                Err(why) => return why.to_string(),
-            }
-        }
-        "the watch ended".to_owned()
+        let Err(failure) = chaos::store::follow(store, start, &mut receive).await;
+        failure.detail
     }
 }

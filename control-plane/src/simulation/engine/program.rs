@@ -1,10 +1,12 @@
 //! A client process on its own host.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use futures::future::BoxFuture;
 
 use super::{HostId, World};
+
+const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 3, 1);
 
 /// A process on its own host, which faults can kill and restart.
 pub struct Program {
@@ -21,11 +23,16 @@ impl Program {
         index: usize,
         main: impl Fn() -> BoxFuture<'static, ()> + 'static,
     ) -> Self {
-        let address = Ipv4Addr::from_bits(Ipv4Addr::new(10, 0, 3, 1).to_bits() + index as u32);
+        let address = Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + index as u32);
         let mut program = Self { host: world.add(address.into()), main: Box::new(main), is_up: false };
         world.enable_signals(program.host);
         program.start(world);
         program
+    }
+
+    /// Whether an address belongs to a program. All other hosts have lower ones.
+    pub(super) fn has_address(address: IpAddr) -> bool {
+        address >= FIRST_ADDRESS
     }
 
     pub(super) fn start(&mut self, world: &mut World) {

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::database::Database;
 use super::network::{Listener, Stream};
-use super::{HostId, Journal, World, grpc, node};
+use super::{HostId, Journal, Program, World, grpc, node};
 use crate::{Builder, ControlPlane, Error, Host, Options, Peer};
 
 /// The port of the Kubernetes API.
@@ -248,7 +248,18 @@ fn caller(from: IpAddr) -> Caller {
         Some(name) => (api::identity::node_user(&name), "system:nodes"),
         None => ("kubernetes-admin".to_owned(), "system:masters"),
     };
-    Caller { user, groups: vec![group.to_owned()], ..Caller::default() }
+    // See `chaos::Author`.
+    let impersonator = match group {
+        "system:nodes" => "",
+        _ if Program::has_address(from) => "program",
+        _ => chaos::Author::WORKLOAD,
+    };
+    Caller {
+        user,
+        groups: vec![group.to_owned()],
+        impersonator: impersonator.to_owned(),
+        ..Caller::default()
+    }
 }
 
 /// Opens a simulated connection from the current host.

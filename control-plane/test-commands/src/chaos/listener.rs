@@ -29,14 +29,19 @@ pub(super) struct Endpoint {
     run: chaos::Shared,
     client: Option<usize>,
     /// A connection that carries the client's identity.
-    channel: Channel,
+    channel: Mutex<Channel>,
     /// The paths that the current process has read. A program that reads a new one is still starting.
     pub(super) paths: Mutex<BTreeSet<String>>,
 }
 
 impl Endpoint {
     pub(super) fn new(run: &chaos::Shared, client: Option<usize>, channel: Channel) -> Arc<Self> {
-        Arc::new(Self { run: run.clone(), client, channel, paths: Mutex::default() })
+        Arc::new(Self { run: run.clone(), client, channel: channel.into(), paths: Mutex::default() })
+    }
+
+    /// Sends further requests to another server, as a load balancer does.
+    pub(super) fn reconnect(&self, channel: Channel) {
+        *self.channel.lock() = channel;
     }
 
     pub(super) fn kube_client(self: Arc<Self>) -> kube::Client {
@@ -44,14 +49,19 @@ impl Endpoint {
         kube::Client::new(tower::service_fn(send), "default")
     }
 
-    /// Listens on a loopback port until `tasks` is dropped, and writes a kubeconfig for it.
+    /// Serves a sandbox's listener or a loopback port until `tasks` is dropped, and writes a kubeconfig.
     pub(super) async fn listen(
         self: Arc<Self>,
+        in_sandbox: Option<TcpListener>,
         pki: &Pki,
         kubeconfig: &Path,
         tasks: &mut JoinSet<()>,
     ) -> Result<(), BoxError> {
-        let (listener, acceptor) = (TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?, acceptor(pki)?);
+        let acceptor = acceptor(pki, in_sandbox.is_some())?;
+        let listener = match in_sandbox {
+            Some(listener) => listener,
+            None => TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?,
+        };
         let server = ("chaos".to_owned(), format!("https://{}", listener.local_addr()?));
         std::fs::write(
             kubeconfig,
@@ -87,7 +97,7 @@ impl Endpoint {
                 self.run.lock().stay_busy(0);
             }
         }
-        for name in [header::HOST, header::ACCEPT_ENCODING] {
+        for name in [header::HOST, header::ACCEPT_ENCODING, header::AUTHORIZATION] {
             request.headers_mut().remove(name);
         }
         Box::pin(async move { chaos::proxy::forward(&self.run, self.client, &*self, request).await })
@@ -96,14 +106,16 @@ impl Endpoint {
 
 impl Upstream for Endpoint {
     fn send(&self, request: Request<Body>) -> BoxFuture<'_, Reply> {
-        let response = tower::ServiceExt::oneshot(self.channel.clone(), request);
+        let response = tower::ServiceExt::oneshot(self.channel.lock().clone(), request);
         Box::pin(async { response.await.map_err(|_| Status::unavailable("the connection failed")) })
     }
 }
 
-/// Requires a client certificate, so that other local users cannot give the program instructions.
-fn acceptor(pki: &Pki) -> Result<TlsAcceptor, BoxError> {
+/// Requires a client certificate, so that other local users cannot give the program instructions. They cannot
+/// connect to a sandbox, so there the program may use its token instead.
+fn acceptor(pki: &Pki, is_in_sandbox: bool) -> Result<TlsAcceptor, BoxError> {
     let verifier = ClientVerifier::new(Roots::from_pem(pki.ca().as_bytes()).into())?;
+    let verifier = if is_in_sandbox { verifier.optional() } else { verifier };
     let issued = pki.server("chaos", &[Ipv4Addr::LOCALHOST.into()], "cluster.local")?;
     let key = PrivateKeyDer::from_pem_slice(issued.key.as_bytes())?;
     let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))

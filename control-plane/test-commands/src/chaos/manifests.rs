@@ -12,7 +12,7 @@ use kube::{
     api::{DeleteParams, DynamicObject, GroupVersionKind, Patch, PatchParams},
     discovery::{Scope, pinned_kind},
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{Error, limits::RETRY};
@@ -39,6 +39,12 @@ impl Manifest {
             objects.retain(|object| !object.is_null());
             if objects.iter().any(|object| kind(object).is_none() || meta::name(object).is_empty()) {
                 return Err(Error::File(path, "every object needs an apiVersion, a kind and a name".into()));
+            }
+            // Kubebuilder's samples have only a comment below `spec`, which their schema requires.
+            for spec in
+                objects.iter_mut().filter_map(|object| object.get_mut("spec")).filter(|it| it.is_null())
+            {
+                *spec = json!({});
             }
             manifests.extend((!objects.is_empty()).then_some(Self { path, objects }));
         }
@@ -87,6 +93,27 @@ impl Manifest {
         }
         Ok(())
     }
+}
+
+/// Returns false only if the cluster responds that it does not know the object's kind.
+pub(super) async fn is_served(client: &kube::Client, object: &Value) -> bool {
+    match pinned_kind(client, &kind(object).expect("`read` checked the kind")).await {
+        Err(kube::Error::Api(status)) => status.code != 404,
+        found => !matches!(found, Err(kube::Error::Discovery(_))),
+    }
+}
+
+/// The namespace to which a namespaced object is applied.
+pub(super) fn namespace(object: &Value) -> &str {
+    Some(meta::namespace(object)).filter(|name| !name.is_empty()).unwrap_or("default")
+}
+
+pub(super) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
 }
 
 async fn submit(client: &kube::Client, object: &Value, deletes: bool) -> kube::Result<()> {

@@ -18,7 +18,10 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::limits::{LOG_LINE_BYTES_MAX, LOG_LINES_MAX, RETRY};
+use super::{
+    limits::{LOG_LINE_BYTES_MAX, LOG_LINES_MAX, RETRY},
+    pod::Environment,
+};
 
 /// Kills the child's process group and its own when its input closes, which also happens if this process is
 /// killed.
@@ -39,6 +42,26 @@ pub(super) struct Process {
     _lifeline: io::PipeWriter,
     group: Pid,
     reader: JoinSet<()>,
+}
+
+pub(super) fn command(arguments: &[String]) -> Command {
+    let mut command = Command::new(&arguments[0]);
+    command.args(&arguments[1..]);
+    command
+}
+
+/// Sets a client's environment, in which `kubeconfig` prevails.
+pub(super) fn configure(command: &mut Command, kubeconfig: &Path, environment: &Environment) {
+    command
+        // In a pod, some clients would prefer the surrounding cluster.
+        .env_remove("KUBERNETES_SERVICE_HOST")
+        .envs(environment)
+        .env("KUBECONFIG", kubeconfig)
+        // kubectl would otherwise leave a cache for each cluster in the home directory.
+        .env("KUBECACHEDIR", kubeconfig.with_extension("cache"))
+        .env("NO_COLOR", "1")
+        // Buffered output would be lost when the process is killed.
+        .env("PYTHONUNBUFFERED", "1");
 }
 
 impl Log {
@@ -65,7 +88,7 @@ impl Log {
 }
 
 impl Process {
-    pub(super) fn spawn(name: &str, arguments: &[String], kubeconfig: &Path, log: &Log) -> io::Result<Self> {
+    pub(super) fn spawn(name: &str, mut command: Command, log: &Log) -> io::Result<Self> {
         let (input, mut lifeline) = io::pipe()?;
         let watchdog = Command::new("sh")
             .args(["-c", WATCHDOG])
@@ -76,16 +99,7 @@ impl Process {
             .spawn()?;
         let group = watchdog.id().and_then(|id| Pid::from_raw(id as i32)).expect("it has not been reaped");
         let (output, writer) = io::pipe()?;
-        let child = Command::new(&arguments[0])
-            .args(&arguments[1..])
-            .env("KUBECONFIG", kubeconfig)
-            // kubectl would otherwise leave a cache for each cluster in the home directory.
-            .env("KUBECACHEDIR", kubeconfig.with_extension("cache"))
-            // In a pod, some clients would prefer the surrounding cluster.
-            .env_remove("KUBERNETES_SERVICE_HOST")
-            .env("NO_COLOR", "1")
-            // Buffered output would be lost when the process is killed.
-            .env("PYTHONUNBUFFERED", "1")
+        let child = command
             .stdin(Stdio::null())
             .stdout(writer.try_clone()?)
             .stderr(writer)

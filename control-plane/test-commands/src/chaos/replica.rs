@@ -3,7 +3,6 @@
 use std::{
     io,
     net::{Ipv4Addr, TcpListener},
-    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -14,6 +13,7 @@ use chaos::{Disruption, Failure, Scheduled, limits::RESTART_MS};
 use rustix::process::Signal;
 
 use super::{
+    instance::Instance,
     limits::PORTS,
     listener::Endpoint,
     process::{Log, Process},
@@ -21,8 +21,7 @@ use super::{
 
 pub(super) struct Replica {
     pub(super) index: usize,
-    pub(super) arguments: Vec<String>,
-    pub(super) kubeconfig: PathBuf,
+    pub(super) instance: Arc<Instance>,
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) process: Option<Process>,
     /// When the process must be started or resumed.
@@ -53,8 +52,8 @@ impl Replica {
         }
         self.endpoint.paths.lock().clear();
         let name = run.lock().name(Some(self.index)).to_owned();
-        let process = Process::spawn(&name, &self.arguments, &self.kubeconfig, log)
-            .map_err(|why| Failure::setup(format!("cannot start {}: {why}", self.arguments[0])))?;
+        let process = Process::spawn(&name, self.instance.command(), log)
+            .map_err(|why| Failure::setup(format!("cannot start {}: {why}", self.instance.arguments[0])))?;
         (self.process, self.spawned_ms) = (Some(process), now_ms);
         Ok(())
     }

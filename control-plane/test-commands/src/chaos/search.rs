@@ -1,8 +1,8 @@
 //! Runs plans concurrently, and confirms and shrinks their failures.
 
-use std::{num::NonZeroUsize, time::Instant};
+use std::{fs::DirBuilder, num::NonZeroUsize, os::unix::fs::DirBuilderExt as _, sync::Arc, time::Instant};
 
-use chaos::{Baseline, Criteria, Expected, Failure, Faults, Injection, Planner, Profile, Topology};
+use chaos::{Criteria, Expected, Failure, Injection, Outcome, Patience, Recording};
 use kontiki::program;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -11,98 +11,144 @@ use tokio_util::sync::CancellationToken;
 use super::{
     Chaos, Error,
     limits::{
-        FAULT_FREE_RUNS, FAULTS_PER_RUN, JOBS_MAX, JOBS_PER_CPU, PROGRESS_MS, REPLAYS, STAGGER, STEP_QUIET_MS,
+        ATTEMPTS, BACKOFF_TIMEOUTS, FAULT_FREE_RUNS, JOBS_MAX, JOBS_PER_CPU, LINGER_SETTLE_PERIODS,
+        PROGRESS_MS, STAGGER,
     },
     output::{self, Output, Verdict},
+    plans,
+    progress::Progress,
     run::{Record, Scenario},
 };
 
 struct Search<'a> {
     scenario: Scenario<'a>,
-    /// The expected state after each step.
-    expected: Vec<Expected>,
+    jobs: usize,
+    fault_free: Vec<Record>,
+    expected: Arc<Expected>,
+    /// Locked while a failure that would end the search is confirmed, so that no new plan competes for the CPU.
+    confirming: Mutex<()>,
     runtime: Handle,
     stop: CancellationToken,
 }
 
 /// Returns the exit status. This function blocks, and needs the context of a runtime.
 pub(super) fn run(options: &Chaos, interrupt: &CancellationToken) -> Result<u8, Error> {
-    let (scenario, start) = (Scenario::read(options)?, Instant::now());
+    // Reports contain values from Secrets.
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(&options.out);
+    created.map_err(|why| Error::File(options.out.clone(), why.into()))?;
+    let scenario = Scenario::read(options)?;
     let replay: Option<Vec<Injection>> = options.replay.as_deref().map(program::read_config).transpose()?;
-    let mut output = Output::new(options)?;
-    let expected = vec![Expected::default(); scenario.steps.len()];
-    let mut search = Search { scenario, expected, runtime: Handle::current(), stop: interrupt.child_token() };
+    let mut progress = Progress::open(options, &scenario.inputs())?;
+    let mut output = Output::new(options, scenario.setup.saved_install.clone());
     let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     let jobs = options.jobs.map_or((JOBS_PER_CPU * cpus).min(JOBS_MAX), NonZeroUsize::get);
-
-    let [quiet_ms, timeout_ms] = [options.settle, options.timeout].map(|time| time.as_millis() as u64);
-    let (mut durations_ms, mut repeats) = (Vec::new(), 0);
-    let mut records = loop {
-        let mut records = search.concurrently(jobs, 0..FAULT_FREE_RUNS, |index| {
-            std::thread::sleep(STAGGER * index);
-            search.run_without_faults(&durations_ms)
-        })?;
-        if interrupt.is_cancelled() {
-            return Err(Error::Interrupted);
-        }
-        if let Some(index) = records.iter().position(|record| record.outcome.failure.is_some()) {
-            return output.finish_without_faults(records.swap_remove(index));
-        }
-        let runs: Vec<_> = records.iter().map(|record| record.steps.as_slice()).collect();
-        match Baseline::judge(&runs, repeats, quiet_ms, timeout_ms) {
-            Baseline::Agreed(expected) => {
-                search.expected = expected;
-                break records;
-            }
-            Baseline::Repeat(longer_ms) => (durations_ms, repeats) = (longer_ms, repeats + 1),
-            Baseline::Unfinished(failure) => {
-                records[0].outcome.failure = Some(failure);
-                return output.finish_without_faults(records.swap_remove(0));
-            }
-        }
-        output.announce_repetition();
-    };
-    if let Some(record) = records.iter().find(|record| !record.outcome.profile.has_controller_writes()) {
+    let (runtime, stop) = (Handle::current(), interrupt.child_token());
+    let (fault_free, expected, confirming) = Default::default();
+    let mut search = Search { scenario, jobs, fault_free, expected, confirming, runtime, stop };
+    if let Some(failed) = search.record_without_faults()? {
+        return output.finish_without_faults(&failed);
+    }
+    let fault_free = &search.fault_free;
+    if let Some(record) = fault_free.iter().find(|record| !record.outcome.profile.has_controller_writes()) {
         return Err(Error::NoWrites(output::log_tail(record)));
     }
 
-    records[0].outcome.profile.defer_repetitions();
-    let plans = replay.map_or_else(|| plan(options, &records[0].outcome.profile), |plan| vec![plan]);
-    output.warn_about_unused_rules(&records);
-    output.note_leftovers(&records[0]);
-    output.start(&plans, &search.expected);
-    let output = Mutex::new(output);
-    let pending = plans.iter().enumerate().take_while(|_| start.elapsed() < options.budget);
-    let searched = search.concurrently(jobs, pending, |(number, plan)| {
+    let replicas = search.scenario.setup.replicas.len();
+    let plans = replay.map_or_else(|| plans::derive(options, fault_free, replicas), |plan| Ok(vec![plan]))?;
+    output.start(&plans, fault_free, &search.expected);
+    let mut pending = Vec::new();
+    for (number, plan) in plans.iter().enumerate() {
+        match progress.earlier(plan) {
+            Some(verdict) => output.add(number, verdict),
+            None => pending.push((number, plan)),
+        }
+    }
+    let (output, progress, start) = (Mutex::new(output), Mutex::new(&mut progress), Instant::now());
+    let pending = pending.into_iter().take_while(|_| start.elapsed() < options.budget);
+    let searched = search.concurrently(pending, |(number, plan)| {
         let verdict = search.try_plan(plan, &output)?;
         if matches!(verdict, Verdict::Failed(_)) && !options.keep_going {
             search.stop.cancel();
         }
+        progress.lock().add(plan, &verdict)?;
         output.lock().add(number, verdict);
         Ok(())
     });
-    let status = output.into_inner().finish()?;
+    let status = output.into_inner().finish(fault_free)?;
     searched?;
     if interrupt.is_cancelled() { Err(Error::Interrupted) } else { Ok(status) }
 }
 
-fn plan(options: &Chaos, profile: &Profile) -> Vec<Vec<Injection>> {
-    let requests = Faults::none().lost_responses().rejections().delays();
-    let faults = requests.stale_caches().expired_watches().stale_lists().crashes().restarts().pauses();
-    let faults = if options.kill_leader { faults.leader_kills() } else { faults };
-    let faults = faults.per_run(FAULTS_PER_RUN).single_max(usize::MAX);
-    // Only the program is paused and restarted.
-    let topology = Topology { servers: 0, nodes: 0, controllers: options.replicas.into() };
-    let planner = Planner { faults: &faults, profile, topology };
-    let random = (0..options.random.into()).filter_map(|seed| planner.random(seed));
-    planner.enumerate().into_iter().map(|fault| vec![fault]).chain(random).collect()
-}
-
 impl Search<'_> {
+    /// Records fault-free runs until they can serve as the expected result. Otherwise, returns one that failed.
+    fn record_without_faults(&mut self) -> Result<Option<Record>, Error> {
+        let Patience { quiet_ms, timeout_ms, .. } = self.patience();
+        let linger_ms = LINGER_SETTLE_PERIODS * quiet_ms;
+        let (mut waits_ms, mut steps_ms) = ([linger_ms, linger_ms.max(timeout_ms)].into_iter(), Vec::new());
+        loop {
+            let is_first = self.fault_free.is_empty() && steps_ms.is_empty();
+            let mut records = self.concurrently(0..FAULT_FREE_RUNS, |index| {
+                std::thread::sleep(STAGGER * index);
+                // One run waits longer, in case all others end at the same pause of the program.
+                let patient = (is_first && index == 0).then(|| vec![linger_ms; self.scenario.steps.len()]);
+                self.run_without_faults(patient.as_ref().unwrap_or(&steps_ms))
+            })?;
+            if self.stop.is_cancelled() {
+                return Err(Error::Interrupted);
+            }
+            if let Some(index) = records.iter().position(|record| record.outcome.failure.is_some()) {
+                return Ok(Some(records.swap_remove(index)));
+            }
+            self.fault_free.append(&mut records);
+            self.expected = Arc::new(Expected::of(self.recordings()));
+            let (unfinished, disputed) = (self.expected.unfinished(), self.expected.disputed_objects());
+            if let Some(example) = unfinished.first()
+                && let Some(wait_ms) = waits_ms.next()
+            {
+                output::announce(&format!(
+                    "Some runs had not finished with {example}; repeating them for longer"
+                ));
+                // All are repeated, because several can have stalled at the same point.
+                let records = std::mem::take(&mut self.fault_free);
+                let shortest =
+                    |step: usize| records.iter().map(|it| it.outcome.steps_ms[step]).min().unwrap_or(0);
+                steps_ms = (0..self.scenario.steps.len()).map(|step| shortest(step) + wait_ms).collect();
+            } else if !disputed.is_empty() {
+                let detail = format!(
+                    "only some runs have these objects, even with a longer wait:\n  {}\n  If the program is \
+                     slow, raise --settle. If the difference is harmless, --ignore the kind.",
+                    Vec::from_iter(disputed).join("\n  ")
+                );
+                let mut record = self.fault_free.swap_remove(0);
+                record.outcome.failure = Some(Failure::new("fault-free runs agree", detail));
+                return Ok(Some(record));
+            } else if let Some(example) = self.expected.masked().first().filter(|_| is_first) {
+                output::announce(&format!("The runs differ in {example}; recording more"));
+            } else {
+                return Ok(None);
+            }
+        }
+    }
+
     fn try_plan(&self, plan: &[Injection], output: &Mutex<Output<'_>>) -> Result<Verdict, Error> {
-        let first = self.run_plan(plan)?;
+        let backoff_ms = BACKOFF_TIMEOUTS * self.patience().timeout_ms;
+        // The first fault of a random plan can make the requests of the others unnecessary.
+        let is_replay = self.scenario.options.replay.is_some();
+        let is_tested = |run: &Outcome| {
+            if is_replay || plan.len() == 1 { run.has_all_faults(plan) } else { run.has_faults() }
+        };
+        drop(self.confirming.lock());
+        let mut first = self.run_plan(plan, backoff_ms)?;
+        for _ in 1..ATTEMPTS {
+            if first.outcome.failure.is_none() && !is_tested(&first.outcome) {
+                first = self.run_plan(plan, backoff_ms)?;
+            }
+        }
         let Some(failure) = first.outcome.failure.clone() else {
-            return Ok(if first.outcome.has_faults() { Verdict::Passed } else { Verdict::NotTriggered });
+            if is_replay {
+                output.lock().save_recordings("", &self.fault_free, &first)?;
+            }
+            return Ok(if is_tested(&first.outcome) { Verdict::Passed } else { Verdict::NotTriggered });
         };
         if !first.outcome.has_faults() {
             return Ok(Verdict::Unconfirmed(Box::new(first), "no fault had been injected"));
@@ -110,20 +156,21 @@ impl Search<'_> {
         if output.lock().has_confirmed(&first) {
             return Ok(Verdict::Repeated(Box::new(first)));
         }
+        let _confirming = (!self.scenario.options.keep_going).then(|| self.confirming.lock());
         let is_same =
             |record: &Record| record.outcome.failure.as_ref().is_some_and(|it| it.check == failure.check);
-        let mut replays = (0..REPLAYS).map(|_| self.run_plan(&first.outcome.triggered));
+        // The first run may have shown that waiting for a retry does not help.
+        let replay_ms = if first.outcome.steps_ms.last() > Some(&backoff_ms) { 0 } else { backoff_ms };
+        let mut replays = (0..ATTEMPTS).map(|_| self.run_plan(&first.outcome.triggered, replay_ms));
         let Some(mut best) = replays.find(|replay| replay.as_ref().map_or(true, is_same)).transpose()? else {
             return Ok(Verdict::Unconfirmed(Box::new(first), "replays did not repeat the failure"));
         };
-        if !self.needs_faults(&best, &failure)? {
-            return Ok(Verdict::Unconfirmed(
-                Box::new(best),
-                "it also happens without faults; try a longer --settle",
-            ));
+        if Expected::is_difference(&failure) && !self.needs_faults(&best)? {
+            let why = "it also happens without faults; try a longer --settle";
+            return Ok(Verdict::Unconfirmed(Box::new(best), why));
         }
         if best.outcome.triggered.len() > 1 {
-            best = chaos::shrink(best, |plan| self.run_plan(plan))?;
+            best = chaos::shrink(best, |plan| self.run_plan(plan, backoff_ms))?;
         }
         if !best.outcome.has_faults() {
             return Ok(Verdict::Unconfirmed(Box::new(best), "it also happens without faults"));
@@ -133,61 +180,52 @@ impl Search<'_> {
 
     /// Checks that a difference is not due to chance or to the passing of time, with a fault-free run whose
     /// steps last as long.
-    fn needs_faults(&self, failed: &Record, failure: &Failure) -> Result<bool, Error> {
-        if !Expected::is_difference(failure) {
-            return Ok(true);
-        }
-        let durations: Vec<_> = failed.steps.iter().map(|(_, ms)| *ms).collect();
-        let (control, step) = (self.run_without_faults(&durations)?, durations.len() - 1);
-        let Some((state, _)) = control.steps.get(step) else { return Ok(false) };
-        let mut expected = self.expected[step].clone();
-        expected.add(state.clone());
-        Ok(expected.check(&failed.steps[step].0).is_err())
+    fn needs_faults(&self, failed: &Record) -> Result<bool, Error> {
+        let control = self.run_without_faults(&failed.outcome.steps_ms)?.outcome;
+        let expected = Expected::of(self.recordings().chain([&control.recording]));
+        Ok(control.failure.is_none() && expected.check(&failed.outcome.recording).is_err())
     }
 
-    fn run_without_faults(&self, durations_ms: &[u64]) -> Result<Record, Error> {
-        self.run(&[], |step, criteria| Criteria {
-            linger_ms: *durations_ms.get(step).unwrap_or(&0),
-            ..criteria
-        })
+    fn recordings(&self) -> impl Iterator<Item = &Recording> {
+        self.fault_free.iter().map(|record| &record.outcome.recording)
     }
 
-    fn run_plan(&self, plan: &[Injection]) -> Result<Record, Error> {
-        self.run(plan, |step, criteria| {
-            let is_middle = (1..self.expected.len() - 1).contains(&step);
-            let quiet_ms = if is_middle { STEP_QUIET_MS.min(criteria.quiet_ms) } else { criteria.quiet_ms };
-            Criteria { expected: self.expected[step].clone(), quiet_ms, ..criteria }
-        })
+    fn run_without_faults(&self, steps_ms: &[u64]) -> Result<Record, Error> {
+        let patience =
+            |step| Patience { linger_ms: steps_ms.get(step).copied().unwrap_or(0), ..self.patience() };
+        self.run(&[], Arc::default(), patience)
+    }
+
+    fn run_plan(&self, plan: &[Injection], backoff_ms: u64) -> Result<Record, Error> {
+        self.run(plan, self.expected.clone(), |_| Patience { backoff_ms, ..self.patience() })
+    }
+
+    fn patience(&self) -> Patience {
+        let Chaos { settle, timeout, .. } = self.scenario.options;
+        let [quiet_ms, timeout_ms] = [settle, timeout].map(|duration| duration.as_millis() as u64);
+        Patience { quiet_ms, timeout_ms, progress_ms: PROGRESS_MS, ..Patience::default() }
     }
 
     fn run(
         &self,
         plan: &[Injection],
-        of_step: impl Fn(usize, Criteria) -> Criteria,
+        expected: Arc<Expected>,
+        of_step: impl Fn(usize) -> Patience,
     ) -> Result<Record, Error> {
-        let Chaos { ignore, settle, timeout, .. } = self.scenario.options;
-        let [quiet_ms, timeout_ms] = [settle, timeout].map(|duration| duration.as_millis() as u64);
-        let criteria = Criteria {
-            ignored: ignore.clone(),
-            quiet_ms,
-            quiet_after_fault_ms: quiet_ms,
-            timeout_ms,
-            progress_ms: PROGRESS_MS,
-            ..Criteria::default()
-        };
-        let criteria = (0..self.expected.len()).map(|step| of_step(step, criteria.clone())).collect();
-        let run = self.stop.run_until_cancelled(Box::pin(self.scenario.run(plan, criteria)));
+        let ignored = self.scenario.options.ignore.clone();
+        let criteria = Criteria { expected, ignored, patience: of_step(0), shows_bodies: true };
+        let later_steps = (1..self.scenario.steps.len()).map(of_step).collect();
+        let run = self.stop.run_until_cancelled(Box::pin(self.scenario.run(plan, criteria, later_steps)));
         self.runtime.block_on(run).unwrap_or(Err(Error::Interrupted))
     }
 
-    /// Maps items on up to `jobs` threads until the search stops. An error stops it.
+    /// Maps items on up to `--jobs` threads until the search stops. An error stops it.
     fn concurrently<T, R: Send>(
         &self,
-        jobs: usize,
         items: impl Iterator<Item = T> + Send,
         work: impl Fn(T) -> Result<R, Error> + Sync,
     ) -> Result<Vec<R>, Error> {
-        let jobs = jobs.min(items.size_hint().1.unwrap_or(jobs));
+        let jobs = self.jobs.min(items.size_hint().1.unwrap_or(self.jobs));
         let (items, results) = (Mutex::new(items), Mutex::new(Vec::new()));
         let next = || items.lock().next().filter(|_| !self.stop.is_cancelled());
         std::thread::scope(|scope| {
@@ -204,8 +242,8 @@ impl Search<'_> {
     }
 }
 
-impl AsRef<chaos::Outcome> for Record {
-    fn as_ref(&self) -> &chaos::Outcome {
+impl AsRef<Outcome> for Record {
+    fn as_ref(&self) -> &Outcome {
         &self.outcome
     }
 }

@@ -53,12 +53,16 @@ fn simulation(name: &'static str) -> Simulation {
         .nodes(1)
         .configure(move |server| server.configure(others))
         .plugin(controller)
+        // A Deployment's history depends on which of the workload's changes the controller saw.
+        .ignore("ReplicaSet")
+        .ignore("Deployment.metadata.annotations.deployment.kubernetes.io/revision")
+        .ignore("Deployment.status.conditions")
         .faults(Faults::default().single_max(0))
         .seeds(0..12)
         .convergence_timeout(Duration::from_secs(40))
 }
 
-/// Limits the pods that are not terminating. The automatic checks skip the pods of built-in workloads.
+/// Limits the pods that are not terminating.
 fn pods(range: std::ops::RangeInclusive<usize>) -> impl Fn(&State) -> Result<()> {
     move |state| {
         let count =

@@ -5,10 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use anyhow::Result;
 use futures::StreamExt as _;
 use kontiki::{
-    k8s_openapi::{
-        api::core::v1::{ConfigMap, Secret},
-        jiff::Timestamp,
-    },
+    k8s_openapi::api::core::v1::{ConfigMap, Secret},
     kube::{
         Api, Client, ResourceExt as _,
         api::{Patch, PatchParams},
@@ -143,26 +140,6 @@ fn a_retry_after_five_minutes_is_awaited() {
     };
     assert_fails(run("generateName"), "creations and deletions", "created 2 times");
     assert_eq!(run("name"), Ok(()));
-}
-
-#[test]
-fn one_announced_retry_is_awaited_beyond_the_timeout() {
-    let run = |retries: u64| {
-        let main = move |client: Client| async move {
-            if put(&client, "a", json!({})).await.is_err() {
-                for _ in 0..retries {
-                    let time = Timestamp::now() + Duration::from_secs(30);
-                    put(&client, "a", json!({"annotations": {"state": format!("retry at {time}")}})).await?;
-                    sleep_s(30).await;
-                }
-                put(&client, "a", json!({})).await?;
-            }
-            idle().await
-        };
-        run(Faults::none().rejections().single_max(0), main)
-    };
-    assert_eq!(run(1), Ok(()));
-    assert_fails(run(u64::MAX), "final state", "annotations.state");
 }
 
 #[test]

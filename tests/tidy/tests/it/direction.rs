@@ -46,7 +46,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ),
     ("multicluster", &["api", "client"]),
     ("volume-backups", &["api", "client", "registry", "apiserver", "operations"]),
-    ("chaos", &["api", "proto"]),
+    ("chaos", &["api", "proto", "store-client"]),
     ("history", &["api", "client", "registry", "apiserver"]),
     ("monitoring", &["proto", "api", "client", "registry", "apiserver"]),
     ("console", &["api", "registry", "apiserver", "monitoring", "store-client"]),

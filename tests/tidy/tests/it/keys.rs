@@ -30,11 +30,6 @@ const NOT_KEYS: &[&str] = &[
     "authentication.k8s.io/legacy-token* authentication.k8s.io/stale-token apiserver.latency.k8s.io/*",
     // Protocols, watch filters, objects and images.
     "kubernetes.io/h2c watch.kontiki.io/* upgrades.kontiki.io/cluster docker.io/* quay.io/* registry.k8s.io/*",
-    // The paths of fields that chaos tests ignore.
-    "Deployment.metadata.annotations.deployment.kubernetes.io/revision",
-    "Node.metadata.annotations.node.alpha.kubernetes.io/ttl",
-    "PersistentVolumeClaim.metadata.annotations.volume.kubernetes.io/selected-node",
-    "Pod.metadata.labels.topology.kubernetes.io/region Pod.metadata.labels.topology.kubernetes.io/zone",
     // Quota resources, and the example in validation messages.
     ".deviceclass.resource.k8s.io/devices acme.io/foo",
 ];

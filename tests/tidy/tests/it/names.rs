@@ -144,8 +144,12 @@ const RULES: &[Rule] = &[
     },
     Rule {
         tokens: &["nix::mount", "nix::sched", "rustix::mount", "rtnetlink::", "libcontainer::"],
-        allowed: &["node-agent/", "tests/harness/src/network.rs"],
-        reason: "only the node agent touches mounts, namespaces and links",
+        allowed: &[
+            "node-agent/",
+            "control-plane/test-commands/src/chaos/sandbox/child.rs",
+            "tests/harness/src/network.rs",
+        ],
+        reason: "only the node agent and the sandbox of chaos tests touch mounts, namespaces and links",
     },
     Rule {
         tokens: &["k8s_openapi::"],

@@ -277,8 +277,8 @@ impl Matrix {
     /// Advances time, and checks every revision that changed an object of the view.
     fn step(&mut self, check: impl Fn(&View) -> Result<(), Failure>) -> Result<(), Failure> {
         self.cluster.pass(SAMPLE_MS)?;
-        let mut changes = self.journal.take();
-        changes.retain(|change| view::reads(&change.key));
+        let changes = self.journal.take().into_iter().map(|(change, _)| change);
+        let changes: Vec<_> = changes.filter(|change| view::reads(&change.key)).collect();
         for revision in changes.chunk_by(|a, b| a.mod_revision == b.mod_revision) {
             for change in revision {
                 self.objects.apply(&change.key, &change.value, change.mod_revision.0)?;
