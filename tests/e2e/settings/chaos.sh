@@ -30,15 +30,15 @@ prints '1 passed, 0 failed' kontiki chaos --apply "$example/config" --apply bind
 grep 'store leader kill' leader/junit.xml
 
 # This controller creates duplicate Secrets. A search that is cut short resumes, and its shards cover all plans.
-search=(kontiki chaos --apply "$example/config" --workload "$example/steps" --ignore Secret --random 2 --faults crash,api-server-kill)
-"${search[@]}" --jobs 1 --budget 1s -- "${controller[@]}" generateName >report || status=$?
+search=(--apply "$example/config" --workload "$example/steps" --random 2 --faults crash,api-server-kill)
+kontiki chaos "${search[@]}" --ignore Secret --jobs 1 --budget 1s -- "${controller[@]}" generateName >report || status=$?
 [ "${status-}" = 3 ]
 grep '^1 passed' report
-refuses 'cannot resume' "${search[@]}" --resume -- "${controller[@]}" name
-prints ' 0 not run' "${search[@]}" --resume -- "${controller[@]}" generateName
+refuses 'cannot resume' kontiki chaos "${search[@]}" --ignore Secret --resume -- "${controller[@]}" name
+prints ' 0 not run' kontiki chaos "${search[@]}" --ignore Secret --resume -- "${controller[@]}" generateName
 sed 1d chaos-report/progress.txt | cut -d '[' -f 2- | sort -u >whole
 for shard in 1 2; do
-	prints ' 0 not run' "${search[@]}" --shard $shard/2 --out shard-$shard -- "${controller[@]}" generateName
+	prints ' 0 not run' kontiki chaos "${search[@]}" --ignore Secret --shard $shard/2 --out shard-$shard -- "${controller[@]}" generateName
 done
 sed -s 1d shard-*/progress.txt | cut -d '[' -f 2- | sort -u | diff - whole
 

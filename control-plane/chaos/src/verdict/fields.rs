@@ -19,11 +19,12 @@ const IDENTITY: &[&str] =
 /// The names, at any depth, of the fields that hold a counter or a choice of the cluster.
 const ASSIGNED_FIELDS: &[&str] =
     &["generation", "managedFields", "nodeName", "nodePort", "observedGeneration", "resourceVersion"];
-/// Matches UIDs, RFC 3339 timestamps, and the addresses of pods and Services.
+/// Matches UIDs, RFC 3339 timestamps, the addresses of pods and Services, and the name of a pod's token volume.
 static ASSIGNED_VALUES: LazyLock<Regex> = LazyLock::new(|| {
     let uid = "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}";
-    let time = "[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]{8,}([+-][0-9]{2}:[0-9]{2})?";
-    Regex::new(&format!(r"{uid}|{time}|10\.(96|244)\.[0-9]+\.[0-9]+")).expect("the pattern is valid")
+    let time = "[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]{8,}(Z|[+-][0-9]{2}:[0-9]{2})?";
+    Regex::new(&format!(r"{uid}|{time}|10\.(96|244)\.[0-9]+\.[0-9]+|kube-api-access-[a-z0-9]+"))
+        .expect("the pattern is valid")
 });
 
 /// Replaces the parts of a value that differ in every cluster.

@@ -99,40 +99,46 @@ impl Expected {
 
     /// Returns what is not fully compared, because it differs between the fault-free runs.
     pub fn masked(&self) -> BTreeSet<String> {
-        let names = self.random_keys.keys().map(|path| describe(path) + " (names)");
-        names.chain(self.varying_fields(|_, _| true)).chain(self.varying_counts()).collect()
+        let mut masked = BTreeSet::from_iter(self.random_keys.keys().map(|path| describe(path) + " (names)"));
+        for runs in &self.steps {
+            masked.extend(varying_paths(runs).map(|path| describe(path)));
+            masked.extend(
+                varying_acts(runs).map(|(path, act)| format!("{} (times {})", describe(path), verb(*act))),
+            );
+        }
+        masked
     }
 
-    /// Returns the places in which a fault-free run is a prefix of another: it has done less, or has only values
-    /// that the other has had, but not its last ones. A counter, or the outcome of a race, looks the same.
-    pub fn unfinished(&self) -> BTreeSet<String> {
-        let has_prefix = |runs: &[Facts], path: &Path| {
-            let is_behind = |run: &Facts, other: &Facts| {
-                let has_had = |value| other.past.get(path).is_some_and(|past| past.contains(value));
-                run.values(path) != other.values(path) && run.values(path).iter().all(has_had)
-            };
-            runs.iter().any(|run| runs.iter().any(|other| is_behind(run, other)))
-        };
-        self.varying_fields(has_prefix).into_iter().chain(self.varying_counts()).collect()
+    /// Returns the index of each fault-free run that is a prefix of another, and a place where that shows: it has
+    /// done less, or has only values that the other has had, but not its last ones. A counter, or the outcome of
+    /// a race, looks the same.
+    pub fn unfinished(&self) -> BTreeMap<usize, String> {
+        let mut found = BTreeMap::new();
+        for runs in &self.steps {
+            let (paths, acts) = (Vec::from_iter(varying_paths(runs)), Vec::from_iter(varying_acts(runs)));
+            for ((index, run), other) in
+                runs.iter().enumerate().flat_map(|run| runs.iter().map(move |it| (run, it)))
+            {
+                let has_earlier_value = |path: &&Path| {
+                    let has_had = |value| other.past.get(*path).is_some_and(|past| past.contains(value));
+                    run.values(path) != other.values(path) && run.values(path).iter().all(has_had)
+                };
+                let fewer =
+                    acts.iter().filter(|key| count(run, key).deliberate < count(other, key).deliberate);
+                if let Some(path) =
+                    paths.iter().copied().filter(has_earlier_value).chain(fewer.map(|key| &key.0)).next()
+                {
+                    found.entry(index).or_insert_with(|| describe(path));
+                }
+            }
+        }
+        found
     }
 
     /// Returns the objects that only some fault-free runs have. Masking them would leave too little to compare.
     pub fn disputed_objects(&self) -> BTreeSet<String> {
-        self.varying_fields(|_, path| path.len() == 2)
-    }
-
-    fn varying_fields(&self, is_selected: impl Fn(&[Facts], &Path) -> bool) -> BTreeSet<String> {
-        let paths =
-            self.steps.iter().flat_map(|runs| varying_paths(runs).filter(|path| is_selected(runs, path)));
-        paths.map(|path| describe(path)).collect()
-    }
-
-    fn varying_counts(&self) -> impl Iterator<Item = String> {
-        let keys = self.steps.iter().flat_map(|runs| {
-            let keys = runs.iter().flat_map(|run| run.acts.keys());
-            keys.filter(|key| is_counted(runs, key) && varies(runs, |run| count(run, key).deliberate))
-        });
-        keys.map(|(path, act)| format!("{} (times {})", describe(path), verb(*act)))
+        let paths = self.steps.iter().flat_map(|runs| varying_paths(runs));
+        paths.filter(|path| path.len() == 2).map(|path| describe(path)).collect()
     }
 
     /// Finds the parents under which every run has a name or key that another run lacks.
@@ -282,6 +288,11 @@ fn varies<'a, T: PartialEq>(runs: &'a [Facts], property: impl Fn(&'a Facts) -> T
 fn varying_paths(runs: &[Facts]) -> impl Iterator<Item = &Path> {
     let paths = BTreeSet::from_iter(runs.iter().flat_map(|run| run.state.keys()));
     paths.into_iter().filter(move |path| varies(runs, |run| run.values(path)))
+}
+
+fn varying_acts(runs: &[Facts]) -> impl Iterator<Item = &(Path, Act)> {
+    let keys = runs.iter().flat_map(|run| run.acts.keys());
+    keys.filter(|key| is_counted(runs, key) && varies(runs, |run| count(run, key).deliberate))
 }
 
 fn report(check: &str, differences: impl IntoIterator<Item = Difference>) -> Result<(), Failure> {

@@ -119,6 +119,7 @@ fn what_the_cluster_assigns_and_the_order_of_named_items_are_not_compared() {
             "App a at=2027-01-04T10:00:00Z; cluster App a at=2027-01-04T10:00:01Z",
             "",
         ],
+        [r#"Pod a x=[{"name":"kube-api-access-a"}]"#, "\"", r#"Pod a x=[{"name":"kube-api-access-b"}]"#, ""],
         ["App a ip=10.244.0.2 nodeName=x", "\"", "App a ip=10.244.1.3 nodeName=y", ""],
         [
             "App a ip=10.0.0.2",
@@ -225,23 +226,21 @@ fn nothing_is_replaced_more_often_and_no_replacement_is_skipped() {
 #[test]
 fn a_run_that_is_a_prefix_of_another_is_unfinished() {
     let [new, accepted, done] = ["App a x=1", "App a x=1; App a x=2", "App a x=1; App a x=2; App a x=3"];
-    for (runs, unfinished, masked) in [
-        ([done, "App a x=3"], "", ""),
-        ([new, "App a x=2"], "", "App a .x"),
-        ([accepted, done], "App a .x", "App a .x"),
-        (["App a", new], "App a .x", "App a .x"),
-        (["App a; App a -", "App a"], "App a", "App a"),
-        (["App a", "App a; App b"], "App b, App b (times created)", "App b, App b (times created)"),
-        (["App x", "App y"], "", "App (names)"),
-        (["App a", "App a; App a -; App a"], "App a (times created)", "App a (times created)"),
+    for (runs, unfinished, masked, disputed) in [
+        ([done, "App a x=3"], "", "", ""),
+        ([new, "App a x=2"], "", "App a .x", ""),
+        ([done, accepted], "1: App a .x", "App a .x", ""),
+        (["App a", new], "0: App a .x", "App a .x", ""),
+        (["App a; App a -", "App a"], "0: App a, 1: App a", "App a", "App a"),
+        (["App a", "App a; App b"], "0: App b", "App b, App b (times created)", "App b"),
+        (["App x", "App y"], "", "App (names)", ""),
+        (["App a", "App a; App a -; App a"], "0: App a", "App a (times created)", ""),
     ] {
         let expected = Expected::of(&runs.map(record));
-        let join = |names: BTreeSet<String>| Vec::from_iter(names).join(", ");
-        assert_eq!([join(expected.unfinished()), join(expected.masked())], [unfinished, masked], "{runs:?}");
-        assert_eq!(
-            join(expected.disputed_objects()),
-            unfinished.split(',').find(|name| name.len() == 5).unwrap_or("")
-        );
+        let found = expected.unfinished().into_iter().map(|(run, place)| format!("{run}: {place}")).collect();
+        let found =
+            [found, expected.masked(), expected.disputed_objects()].map(|it| Vec::from_iter(it).join(", "));
+        assert_eq!(found, [unfinished, masked, disputed], "{runs:?}");
     }
 }
 
@@ -328,7 +327,7 @@ fn no_recorded_bug_is_hidden_by_a_fault_free_run_that_stalls() {
             stalled.steps[step].writes.truncate(length);
             let expected = Expected::of([&stalled, &fault_free[1], &fault_free[2]]);
             assert!(
-                !expected.unfinished().is_empty() || judge(&expected, &run).is_err(),
+                expected.unfinished().contains_key(&0) || judge(&expected, &run).is_err(),
                 "{name} after {length} writes"
             );
         }

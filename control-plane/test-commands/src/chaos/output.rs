@@ -210,7 +210,7 @@ impl<'a> Output<'a> {
         let [timeline_name, plan_name] = [TIMELINE, PLAN].map(|name| format!("{prefix}{name}"));
         let timeline = self.options.out.join(&timeline_name);
         let mut text = format!("{report}\nlog:\n{}\ntimeline: {}\n", log_tail(record), timeline.display());
-        if plan.is_some() {
+        if !record.outcome.triggered.is_empty() {
             if self.options.replay.is_none() {
                 self.write(&plan_name, &format!("{:#}\n", serde_json::json!(record.outcome.triggered)))?;
             }

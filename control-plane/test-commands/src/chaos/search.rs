@@ -25,6 +25,8 @@ struct Search<'a> {
     jobs: usize,
     fault_free: Vec<Record>,
     expected: Arc<Expected>,
+    /// The fault-free runs that have checked a failure. There is at most one for each plan.
+    controls: Mutex<Vec<Recording>>,
     /// Locked while a failure that would end the search is confirmed, so that no new plan competes for the CPU.
     confirming: Mutex<()>,
     runtime: Handle,
@@ -43,8 +45,8 @@ pub(super) fn run(options: &Chaos, interrupt: &CancellationToken) -> Result<u8, 
     let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     let jobs = options.jobs.map_or((JOBS_PER_CPU * cpus).min(JOBS_MAX), NonZeroUsize::get);
     let (runtime, stop) = (Handle::current(), interrupt.child_token());
-    let (fault_free, expected, confirming) = Default::default();
-    let mut search = Search { scenario, jobs, fault_free, expected, confirming, runtime, stop };
+    let (fault_free, expected, controls, confirming) = Default::default();
+    let mut search = Search { scenario, jobs, fault_free, expected, controls, confirming, runtime, stop };
     if let Some(failed) = search.record_without_faults()? {
         return output.finish_without_faults(&failed);
     }
@@ -99,21 +101,29 @@ impl Search<'_> {
             if let Some(index) = records.iter().position(|record| record.outcome.failure.is_some()) {
                 return Ok(Some(records.swap_remove(index)));
             }
+            let first_new = self.fault_free.len();
             self.fault_free.append(&mut records);
-            self.expected = Arc::new(Expected::of(self.recordings()));
-            let (unfinished, disputed) = (self.expected.unfinished(), self.expected.disputed_objects());
-            if let Some(example) = unfinished.first()
-                && let Some(wait_ms) = waits_ms.next()
-            {
+            let unfinished = Expected::of(self.recordings()).unfinished();
+            let repetition =
+                unfinished.range(first_new..).next().and_then(|(_, place)| Some((place, waits_ms.next()?)));
+            if let Some((place, wait_ms)) = repetition {
                 output::announce(&format!(
-                    "Some runs had not finished with {example}; repeating them for longer"
+                    "Some runs did less with {place} than others; repeating them for longer"
                 ));
-                // All are repeated, because several can have stalled at the same point.
-                let records = std::mem::take(&mut self.fault_free);
+                let new = &self.fault_free[first_new..];
                 let shortest =
-                    |step: usize| records.iter().map(|it| it.outcome.steps_ms[step]).min().unwrap_or(0);
+                    |step: usize| new.iter().map(|it| it.outcome.steps_ms[step]).min().unwrap_or(0);
                 steps_ms = (0..self.scenario.steps.len()).map(|step| shortest(step) + wait_ms).collect();
-            } else if !disputed.is_empty() {
+            }
+            // A run that has had the longest wait is finished, so what it lacks is the outcome of a race.
+            let discarded = unfinished.keys().filter(|index| repetition.is_some() || **index < first_new);
+            discarded.rev().for_each(|index| drop(self.fault_free.remove(*index)));
+            if repetition.is_some() {
+                continue;
+            }
+            self.expected = Arc::new(Expected::of(self.recordings()));
+            let disputed = self.expected.disputed_objects();
+            if !disputed.is_empty() {
                 let detail = format!(
                     "only some runs have these objects, even with a longer wait:\n  {}\n  If the program is \
                      slow, raise --settle. If the difference is harmless, --ignore the kind.",
@@ -140,7 +150,10 @@ impl Search<'_> {
         drop(self.confirming.lock());
         let mut first = self.run_plan(plan, backoff_ms)?;
         for _ in 1..ATTEMPTS {
-            if first.outcome.failure.is_none() && !is_tested(&first.outcome) {
+            // A program that was too slow to start has done nothing wrong.
+            if first.outcome.failure.as_ref().is_none_or(|it| it.check == "startup")
+                && !is_tested(&first.outcome)
+            {
                 first = self.run_plan(plan, backoff_ms)?;
             }
         }
@@ -151,39 +164,66 @@ impl Search<'_> {
             return Ok(if is_tested(&first.outcome) { Verdict::Passed } else { Verdict::NotTriggered });
         };
         if !first.outcome.has_faults() {
-            return Ok(Verdict::Unconfirmed(Box::new(first), "no fault had been injected"));
+            return Ok(Verdict::Unconfirmed(
+                Box::new(first),
+                "no fault had been injected; if the machine is busy, lower --jobs",
+            ));
         }
         if output.lock().has_confirmed(&first) {
             return Ok(Verdict::Repeated(Box::new(first)));
         }
         let _confirming = (!self.scenario.options.keep_going).then(|| self.confirming.lock());
+        if !self.stop.is_cancelled() {
+            output::announce(&format!(
+                "Replaying a failure of {:?} after: {}",
+                failure.check,
+                plans::name(plan)
+            ));
+        }
+        match self.confirm(&first.outcome, &failure, backoff_ms) {
+            Ok(Some(verdict)) => Ok(verdict),
+            Ok(None) => Ok(Verdict::Unconfirmed(Box::new(first), "replays did not repeat the failure")),
+            Err(Error::Interrupted) => {
+                Ok(Verdict::Unconfirmed(Box::new(first), "the search stopped before its replay"))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns `None` if the failure does not repeat.
+    fn confirm(&self, first: &Outcome, failure: &Failure, backoff_ms: u64) -> Result<Option<Verdict>, Error> {
         let is_same =
             |record: &Record| record.outcome.failure.as_ref().is_some_and(|it| it.check == failure.check);
         // The first run may have shown that waiting for a retry does not help.
-        let replay_ms = if first.outcome.steps_ms.last() > Some(&backoff_ms) { 0 } else { backoff_ms };
-        let mut replays = (0..ATTEMPTS).map(|_| self.run_plan(&first.outcome.triggered, replay_ms));
+        let replay_ms = if first.steps_ms.last() > Some(&backoff_ms) { 0 } else { backoff_ms };
+        let mut replays = (0..ATTEMPTS).map(|_| self.run_plan(&first.triggered, replay_ms));
         let Some(mut best) = replays.find(|replay| replay.as_ref().map_or(true, is_same)).transpose()? else {
-            return Ok(Verdict::Unconfirmed(Box::new(first), "replays did not repeat the failure"));
+            return Ok(None);
         };
-        if Expected::is_difference(&failure) && !self.needs_faults(&best)? {
-            let why = "it also happens without faults; try a longer --settle";
-            return Ok(Verdict::Unconfirmed(Box::new(best), why));
-        }
-        if best.outcome.triggered.len() > 1 {
+        let needs_faults = !Expected::is_difference(failure) || self.needs_faults(&best)?;
+        if needs_faults && best.outcome.triggered.len() > 1 {
             best = chaos::shrink(best, |plan| self.run_plan(plan, backoff_ms))?;
         }
-        if !best.outcome.has_faults() {
-            return Ok(Verdict::Unconfirmed(Box::new(best), "it also happens without faults"));
-        }
-        Ok(Verdict::Failed(Box::new(best)))
+        Ok(Some(if needs_faults && best.outcome.has_faults() {
+            Verdict::Failed(Box::new(best))
+        } else {
+            Verdict::Unconfirmed(
+                Box::new(best),
+                "it also happens without faults, in a race or after --settle",
+            )
+        }))
     }
 
     /// Checks that a difference is not due to chance or to the passing of time, with a fault-free run whose
-    /// steps last as long.
+    /// steps last as long, and with those of earlier failures.
     fn needs_faults(&self, failed: &Record) -> Result<bool, Error> {
         let control = self.run_without_faults(&failed.outcome.steps_ms)?.outcome;
-        let expected = Expected::of(self.recordings().chain([&control.recording]));
-        Ok(control.failure.is_none() && expected.check(&failed.outcome.recording).is_err())
+        if control.failure.is_some() {
+            return Ok(false);
+        }
+        let mut controls = self.controls.lock();
+        controls.push(control.recording);
+        Ok(Expected::of(self.recordings().chain(&*controls)).check(&failed.outcome.recording).is_err())
     }
 
     fn recordings(&self) -> impl Iterator<Item = &Recording> {
@@ -197,7 +237,9 @@ impl Search<'_> {
     }
 
     fn run_plan(&self, plan: &[Injection], backoff_ms: u64) -> Result<Record, Error> {
-        self.run(plan, self.expected.clone(), |_| Patience { backoff_ms, ..self.patience() })
+        let run = || self.run(plan, self.expected.clone(), |_| Patience { backoff_ms, ..self.patience() });
+        // The fault-free runs have started, so this failure is due to a busy machine, and need not end the search.
+        run().or_else(|error| if matches!(error, Error::Setup(_)) { run() } else { Err(error) })
     }
 
     fn patience(&self) -> Patience {
