@@ -127,8 +127,21 @@ impl Kind {
         kinds.into_iter().fold(Faults::none(), Faults::with)
     }
 
-    /// Returns the kind's share of a search. It reflects how often published bugs need that kind.
-    pub(crate) fn weight(self) -> usize {
+    /// Returns the distance between the kind's single-fault plans in a search. Most published bugs need only an
+    /// interruption between two writes, or an error, and those plans are also the cheapest.
+    pub(crate) fn spacing(self) -> usize {
+        match self {
+            Self::LostResponse => 1,
+            Self::Crash | Self::Rejection => 2,
+            Self::StaleCache => 3,
+            Self::ExpiredWatch | Self::StaleList | Self::LateWrite | Self::Restart => 6,
+            Self::LeaderKill | Self::ServerKill | Self::Failover => 6,
+            Self::Delay | Self::Pause | Self::Partition => 12,
+        }
+    }
+
+    /// Returns the kind's relative frequency in random plans.
+    fn weight(self) -> usize {
         match self {
             Self::StaleCache => 4,
             Self::LostResponse | Self::Crash | Self::Rejection => 3,

@@ -35,8 +35,12 @@ pub(crate) struct Activity {
     pub(crate) awaited_retries: BTreeSet<(usize, (String, u64))>,
     /// The time of the last change by a client.
     pub(crate) changed_ms: u64,
-    /// The time of the last change by the cluster, to which a controller may react.
+    /// The time of the last change by the cluster or retry of a request, after which a controller may write.
     pub(crate) reacted_ms: u64,
+    /// The time of the last retry of a request.
+    pub(crate) retried_ms: u64,
+    /// How long [`Patience::backoff_ms`] has delayed the failure of the step.
+    pub(crate) backoff_wait_ms: u64,
     /// The number of the clients' changes to each object since the last quiet or busy period.
     pub(crate) changes: BTreeMap<String, usize>,
     failed_ms: u64,
@@ -87,13 +91,16 @@ impl Activity {
             }
             (Err(failure), _) if failure.is_permanent => Some(End::Judged(Err(failure))),
             (Err(mut failure), retry) => {
-                let mut limit_ms = patience.timeout_ms.saturating_add(active_ms.min(patience.progress_ms));
+                let progress_ms = active_ms.max(self.retried_ms.saturating_sub(self.busy_until_ms));
+                let usual_ms = patience.timeout_ms.saturating_add(progress_ms.min(patience.progress_ms));
+                let usual_ms = usual_ms.max(timeout_ms);
+                let limit_ms = if retry.is_some() { usual_ms.max(patience.backoff_ms) } else { usual_ms };
+                self.backoff_wait_ms = limit_ms - usual_ms;
                 if let Some((_, (target, _))) = retry {
-                    limit_ms = limit_ms.max(patience.backoff_ms);
                     failure.detail +=
                         &format!("\n  If the retry of `{target}` was still pending, raise the timeout.");
                 }
-                (is_late && idle_ms > limit_ms).then_some(End::Judged(Err(failure)))
+                (idle_ms > limit_ms).then_some(End::Judged(Err(failure)))
             }
         }
     }
@@ -102,6 +109,17 @@ impl Activity {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn retries_postpone_a_failure_up_to_a_limit() {
+        let patience = Patience { timeout_ms: 20, progress_ms: 60, ..Patience::default() };
+        let mut activity = Activity::default();
+        let ends = |now_ms: &u64| {
+            activity.retried_ms = *now_ms;
+            activity.end(*now_ms, patience, Ok(()), || Err(Failure::new("final state", ""))).is_some()
+        };
+        assert_eq!((0..1_000).find(ends), Some(81));
+    }
 
     #[test]
     fn a_step_ends_when_waiting_no_longer_helps() {

@@ -112,7 +112,7 @@ impl Planner<'_> {
         (0..count).map(|index| plans[index * plans.len() / count].1.clone()).collect()
     }
 
-    /// Returns the single-fault plans, the likeliest to fail first. Kinds take turns according to their weights.
+    /// Returns the single-fault plans, the likeliest to fail first. Kinds take turns, some more often than others.
     /// Within a kind, creations and deletions precede other writes, and reads and repeated requests come last.
     pub fn prioritize(&self) -> Vec<Injection> {
         let mut plans = self.enumerate();
@@ -124,8 +124,7 @@ impl Planner<'_> {
         let turn = |plan: Injection| {
             let count = counts.entry(plan.kind()).or_default();
             *count += 1;
-            // Twelve is a multiple of each weight.
-            (((*count - 1) * 12 / plan.kind().weight(), plan.kind()), plan)
+            ((*count * plan.kind().spacing(), plan.kind()), plan)
         };
         plans.into_iter().map(turn).collect::<BTreeMap<_, _>>().into_values().collect()
     }

@@ -322,7 +322,9 @@ impl Exchange<'_> {
         match self.client {
             Some(index) if is_transient => _ = run.activity.awaited_retries.insert((index, call.target())),
             // The retry is only the first request of a new attempt.
-            Some(index) if run.activity.awaited_retries.remove(&(index, call.target())) => run.stay_busy(0),
+            Some(index) if run.activity.awaited_retries.remove(&(index, call.target())) => {
+                (run.activity.retried_ms, run.activity.reacted_ms) = (run.now_ms(), run.now_ms());
+            }
             _ => {}
         }
         self.note(run, status);
@@ -535,18 +537,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_kind_is_tried_at_a_creation_first() {
+    async fn kinds_take_turns_and_start_with_creations() {
         let run = start(&[]);
         for line in ["GET secrets", "PUT secrets/a", "POST secrets"] {
             send(&run, Some(0), line, &json!({"kind": "Secret"})).await;
         }
-        let plans = plans(&run, &Kind::select([Kind::Rejection, Kind::LeaderKill, Kind::Failover]));
+        let plans =
+            plans(&run, &Kind::select([Kind::Rejection, Kind::Crash, Kind::LeaderKill, Kind::Failover]));
         let order: Vec<_> = plans.iter().map(|plan| (plan.kind(), plan.trigger.verb.as_str())).collect();
-        let [reject, kill] = [Kind::Rejection, Kind::LeaderKill].map(|kind| move |verb| (kind, verb));
-        assert_eq!(
-            order,
-            [reject("create"), kill("create"), reject("update"), reject("list"), kill("update")]
-        );
+        let [crash, reject, kill] =
+            [Kind::Crash, Kind::Rejection, Kind::LeaderKill].map(|kind| move |verb| (kind, verb));
+        let first = [crash("create"), reject("create"), crash("update"), reject("update")];
+        assert_eq!(order, [&first[..], &[reject("list"), kill("create"), kill("update")]].concat());
     }
 
     #[tokio::test]

@@ -100,6 +100,8 @@ pub struct Outcome {
     pub steps_ms: Vec<u64>,
     /// The rules in [`Criteria::ignored`] that have matched an object.
     pub matched_rules: Vec<String>,
+    /// How much longer the last step took because a failed request had not been retried.
+    pub backoff_wait_ms: u64,
     /// The length of the run.
     pub duration_ms: u64,
     /// In a simulation, a hash of every packet's timestamp and connection.
@@ -202,6 +204,7 @@ impl Run {
         self.counts.clear();
         (self.criteria.patience, self.judged) = (patience, None);
         self.activity.awaited_retries.clear();
+        self.activity.backoff_wait_ms = 0;
         self.stay_busy(0);
     }
 
@@ -350,7 +353,7 @@ impl Run {
         // Tasks can outlive the verdict, and must still find a step to record in.
         let recording = Recording { steps: vec![Step::default()], ..Recording::default() };
         let mut outcome = std::mem::replace(&mut self.outcome, Outcome { recording, ..Outcome::default() });
-        outcome.duration_ms = at_ms;
+        (outcome.duration_ms, outcome.backoff_wait_ms) = (at_ms, self.activity.backoff_wait_ms);
         outcome.events.push(Event { at_ms, text: end, topic: Topic::Verdict, step, body: String::new() });
         outcome.profile.requests.truncate(self.useful_requests);
         let listed = &outcome.profile.listed_at_any_revision;

@@ -46,10 +46,10 @@ sed -s 1d shard-*/progress.txt | cut -d '[' -f 2- | sort -u | diff - whole
 kontiki chaos --apply "$example/config" --workload "$example/steps/1-create.yaml" --keep-going --random 0 --jobs 2 \
 	--faults lost-response,crash,rejection -- "${controller[@]}" generateName >report || [ $? = 1 ]
 grep ' 0 not run' report
-grep 'plans with this cause: [01], [01]$' report
+grep 'plans with this cause: [02], [02]$' report
 # The rejection of the status update is another cause.
 [ "$(grep -c 'was created 2 times' report)" = 2 ]
-cp chaos-report/[01]-plan.json duplicate.json
+cp chaos-report/[02]-plan.json duplicate.json
 
 # After the three fault-free runs, the program takes longer than --timeout to start, as on a busy machine.
 prints '1 passed, 0 failed' kontiki chaos --apply "$example/config" --workload "$example/steps/1-create.yaml" --timeout 5s \

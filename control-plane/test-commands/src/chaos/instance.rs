@@ -36,6 +36,8 @@ pub(super) struct Template {
     pub(super) arguments: Vec<String>,
     pub(super) environment: Environment,
     pub(super) files: Files,
+    /// The paths that the user's command line names, which no volume may hide.
+    pub(super) needed: Vec<PathBuf>,
     /// The port of the API in a sandbox.
     pub(super) api_port: u16,
 }
@@ -65,7 +67,7 @@ impl Instance {
         if is_isolated {
             let files = template.files_with_credentials(pki.ca());
             let started = sandbox.insert(
-                Sandbox::start(&directory.join(format!("{name}.root")), name, &files, &template.arguments)
+                Sandbox::start(&directory.join(format!("{name}.root")), name, &files, &template.needed)
                     .await?,
             );
             let socket = started.socket().await?;

@@ -2,8 +2,9 @@
 
 use std::{
     collections::VecDeque,
+    env,
     io::{self, Write as _},
-    path::Path,
+    path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
     sync::Arc,
 };
@@ -48,6 +49,17 @@ pub(super) fn command(arguments: &[String]) -> Command {
     let mut command = Command::new(&arguments[0]);
     command.args(&arguments[1..]);
     command
+}
+
+/// Returns the files and directories that a command line names, also in `--flag=PATH`, in a shell command, or
+/// as an executable in `$PATH`.
+pub(super) fn named_paths(arguments: &[String]) -> Vec<PathBuf> {
+    let parts = arguments.iter().flat_map(|word| word.split([' ', '\t', '\n', '=']).chain([word.as_str()]));
+    let search_path = env::var_os("PATH").unwrap_or_default();
+    let executable = arguments.first().and_then(|name| {
+        env::split_paths(&search_path).map(|directory| directory.join(name)).find(|path| path.is_file())
+    });
+    parts.map(PathBuf::from).chain(executable).filter_map(|path| path.canonicalize().ok()).collect()
 }
 
 /// Sets a client's environment, in which `kubeconfig` prevails.
@@ -137,5 +149,20 @@ impl Process {
 impl Drop for Process {
     fn drop(&mut self) {
         self.signal(Signal::KILL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_named_by_a_word_a_flag_or_a_shell_command() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = file.path().canonicalize().unwrap();
+        for word in ["PATH", "--config=PATH", "exec PATH --fast"] {
+            let paths = named_paths(&["sh".to_owned(), word.replace("PATH", path.to_str().unwrap())]);
+            assert!(paths.contains(&path) && paths.iter().any(|other| *other != path), "{word}");
+        }
     }
 }

@@ -4,7 +4,6 @@
 //! is usable even if the command is killed.
 
 use std::{
-    env,
     fs::{self, File},
     hash::{DefaultHasher, Hash as _, Hasher as _},
     io::{self, Write as _},
@@ -13,7 +12,7 @@ use std::{
 
 use chaos::Injection;
 
-use super::{Chaos, Error, output::Verdict};
+use super::{Chaos, Error, output::Verdict, process::named_paths};
 
 const FILE: &str = "progress.txt";
 
@@ -77,11 +76,8 @@ fn digest(options: &Chaos, manifests: &str) -> u64 {
     (env!("CARGO_PKG_VERSION"), manifests, program, workload_command, check, ignore).hash(&mut hasher);
     (service_account, container, options.host_network, options.replicas, options.nodes).hash(&mut hasher);
     (options.settle, options.timeout).hash(&mut hasher);
-    let search_path = env::var_os("PATH").unwrap_or_default();
-    let executable = env::split_paths(&search_path).map(|it| it.join(&program[0])).find(|it| it.is_file());
-    let scripts = workload_command.iter().chain(check).flat_map(|command| command.split_whitespace());
-    let words = program.iter().map(String::as_str).chain(scripts).map(PathBuf::from);
-    for path in words.chain(executable).filter(|path| path.is_file()) {
+    let paths = named_paths(&[&program[..], workload_command, check].concat());
+    for path in paths.into_iter().filter(|path| path.is_file()) {
         fs::read(path).ok().hash(&mut hasher);
     }
     hasher.finish()

@@ -195,12 +195,30 @@ impl Search<'_> {
         let is_same =
             |record: &Record| record.outcome.failure.as_ref().is_some_and(|it| it.check == failure.check);
         // The first run may have shown that waiting for a retry does not help.
-        let replay_ms = if first.steps_ms.last() > Some(&backoff_ms) { 0 } else { backoff_ms };
+        let replay_ms = if first.backoff_wait_ms > 0 { 0 } else { backoff_ms };
+        let mut steps_ms = first.steps_ms.clone();
+        if let Some(last_ms) = steps_ms.last_mut() {
+            *last_ms = last_ms.saturating_sub(first.backoff_wait_ms);
+        }
         let mut replays = (0..ATTEMPTS).map(|_| self.run_plan(&first.triggered, replay_ms));
-        let Some(mut best) = replays.find(|replay| replay.as_ref().map_or(true, is_same)).transpose()? else {
-            return Ok(None);
+        let (replay, control) = std::thread::scope(|scope| {
+            let control =
+                Expected::is_difference(failure).then(|| scope.spawn(|| self.record_control(&steps_ms)));
+            let replay = replays.find(|replay| replay.as_ref().map_or(true, is_same));
+            (replay, control.map(|thread| thread.join().expect("a run does not panic")))
+        });
+        let Some(mut best) = replay.transpose()? else { return Ok(None) };
+        let needs_faults = match control {
+            Some(Some(control)) => self.needs_faults(&best, control),
+            Some(None) if self.stop.is_cancelled() => return Err(Error::Interrupted),
+            Some(None) => {
+                return Ok(Some(Verdict::Unconfirmed(
+                    Box::new(best),
+                    "a fault-free run for comparison failed",
+                )));
+            }
+            None => true,
         };
-        let needs_faults = !Expected::is_difference(failure) || self.needs_faults(&best)?;
         if needs_faults && best.outcome.triggered.len() > 1 {
             best = chaos::shrink(best, |plan| self.run_plan(plan, backoff_ms))?;
         }
@@ -214,16 +232,18 @@ impl Search<'_> {
         }))
     }
 
+    /// Returns a fault-free run with steps of these lengths, unless it keeps failing.
+    fn record_control(&self, steps_ms: &[u64]) -> Option<Recording> {
+        let runs = (0..ATTEMPTS).filter_map(|_| self.run_without_faults(steps_ms).ok());
+        runs.map(|record| record.outcome).find(|run| run.failure.is_none()).map(|run| run.recording)
+    }
+
     /// Checks that a difference is not due to chance or to the passing of time, with a fault-free run whose
     /// steps last as long, and with those of earlier failures.
-    fn needs_faults(&self, failed: &Record) -> Result<bool, Error> {
-        let control = self.run_without_faults(&failed.outcome.steps_ms)?.outcome;
-        if control.failure.is_some() {
-            return Ok(false);
-        }
+    fn needs_faults(&self, failed: &Record, control: Recording) -> bool {
         let mut controls = self.controls.lock();
-        controls.push(control.recording);
-        Ok(Expected::of(self.recordings().chain(&*controls)).check(&failed.outcome.recording).is_err())
+        controls.push(control);
+        Expected::of(self.recordings().chain(&*controls)).check(&failed.outcome.recording).is_err()
     }
 
     fn recordings(&self) -> impl Iterator<Item = &Recording> {

@@ -29,6 +29,7 @@ use super::{
     limits::{CLUSTER_START_MAX, INSTALL_BYTES_MAX, REPLICAS_MAX, TICK},
     manifests::{self, Manifest, text},
     pod::{Container, Entries, Pod},
+    process,
     routes::{self, Route},
     sandbox::Sandbox,
 };
@@ -110,6 +111,7 @@ impl<'a> Setup<'a> {
                 arguments: pod.arguments(&options.program, &environment),
                 environment,
                 files: pod.files(&certificate)?,
+                needed: process::named_paths(&options.program),
                 api_port: if routes.iter().any(|route| route.container_port == 443) { 6443 } else { 443 },
             })
         };

@@ -122,8 +122,13 @@ fn change_root(root: &Path, view: &View) -> io::Result<()> {
 fn merge(host: &Path, own: &Path, view: &View) -> io::Result<()> {
     for entry in fs::read_dir(host).into_iter().flatten().flatten() {
         let (source, target) = (entry.path(), own.join(entry.file_name()));
-        if view.hides(&source) {
+        let is_covered = view.is_in_volume(&source)
+            && !view.needed.iter().any(|needed| source.starts_with(needed) && view.is_in_volume(needed));
+        if is_covered && !view.needed.iter().any(|needed| needed.starts_with(&source)) {
             continue;
+        } else if is_covered {
+            // Only the way to the needed path is recreated, so that its neighbors stay hidden.
+            fs::create_dir_all(&target)?;
         }
         let add = || match (fs::symlink_metadata(&target), entry.file_type()?) {
             (Ok(existing), _) if existing.is_dir() => merge(&source, &target, view),
@@ -147,9 +152,8 @@ fn merge(host: &Path, own: &Path, view: &View) -> io::Result<()> {
 }
 
 impl View {
-    fn hides(&self, path: &Path) -> bool {
-        self.volumes.iter().any(|volume| path.starts_with(volume))
-            && !self.needed.iter().any(|needed| needed.starts_with(path))
+    fn is_in_volume(&self, path: &Path) -> bool {
+        self.volumes.iter().any(|volume| path.starts_with(volume) && path != volume)
     }
 }
 

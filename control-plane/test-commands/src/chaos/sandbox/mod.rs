@@ -61,12 +61,12 @@ impl Sandbox {
     }
 
     /// Creates a sandbox whose file system is the host's, with `files` added. They are stored in `root`, whose
-    /// parent stays visible, as do the files that the program's `arguments` name.
+    /// parent stays visible, as do the working directory and the paths in `needed`.
     pub(super) async fn start(
         root: &Path,
         hostname: &str,
         files: &Files,
-        arguments: &[String],
+        needed: &[PathBuf],
     ) -> io::Result<Self> {
         fs::create_dir(root)?;
         for (path, content) in files {
@@ -80,7 +80,7 @@ impl Sandbox {
             }
         }
         let volumes = files.iter().filter(|(_, content)| content.is_none());
-        let needed = arguments.iter().map(Path::new).chain([Path::new(".")]).chain(root.parent());
+        let needed = needed.iter().map(PathBuf::as_path).chain([Path::new(".")]).chain(root.parent());
         let view = View {
             volumes: volumes.map(|(path, _)| Path::new("/").join(resolve(path))).collect(),
             needed: needed.filter_map(|path| path.canonicalize().ok()).collect(),
