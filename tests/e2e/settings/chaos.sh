@@ -30,7 +30,7 @@ prints '1 passed, 0 failed' kontiki chaos --apply "$example/config" --apply bind
 grep 'store leader kill' leader/junit.xml
 
 # This controller creates duplicate Secrets. A search that is cut short resumes, and its shards cover all plans.
-search=(--apply "$example/config" --workload "$example/steps" --random 2 --faults crash,api-server-kill)
+search=(--apply "$example/config" --workload "$example/steps" --random 2 --faults 'crash,api-server-kill')
 kontiki chaos "${search[@]}" --ignore Secret --jobs 1 --budget 1s -- "${controller[@]}" generateName >report || status=$?
 [ "${status-}" = 3 ]
 grep '^1 passed' report

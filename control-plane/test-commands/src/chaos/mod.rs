@@ -40,7 +40,7 @@ pub use self::sandbox::child::run_as_child;
 /// inconclusive result, and 3 if --budget ended the search.
 #[derive(Args)]
 #[command(
-    after_help = "Example:\n  kustomize build config/default | kontiki chaos --install - --workload config/samples -- ./bin/manager"
+    after_help = "Example:\n  kontiki chaos --install dist/install.yaml --workload config/samples -- ./bin/manager"
 )]
 pub struct Chaos {
     /// Rendered install manifest, or - for standard input; the program replaces its operator's container,
