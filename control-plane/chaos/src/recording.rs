@@ -78,30 +78,14 @@ impl Recording {
     /// If the workload has deleted all its objects of some kind, returns the objects without an owner that
     /// controllers have created since their startup. A comparison cannot find a leak that occurs in every run.
     pub fn leftovers(&self) -> Vec<String> {
-        let (mut created, mut counts) = (BTreeMap::new(), BTreeMap::<_, usize>::new());
-        for write in self.steps.iter().skip(1).flat_map(|step| &step.writes) {
-            let uid = meta::uid(write.object());
-            let Some(author) = created.remove(uid).map(|(author, _)| author).or_else(|| {
-                (write.before.is_null() && write.author != Author::Cluster).then_some(write.author)
-            }) else {
-                continue;
-            };
-            if author == Author::Workload {
-                let count = counts.entry(kind(write.object())).or_default();
-                *count = *count + usize::from(write.before.is_null()) - usize::from(write.after.is_null());
-            }
-            if !write.after.is_null() {
-                created.insert(uid, (author, &write.after));
-            }
-        }
-        let mut names: Vec<_> = created
-            .into_values()
-            .filter(|(author, object)| {
-                *author == Author::Controller && object["metadata"]["ownerReferences"].is_null()
-            })
-            .map(|(_, object)| describe(object, meta::name(object)))
-            .collect();
-        names.sort();
-        if counts.values().any(|count| *count == 0) { names } else { Vec::new() }
+        let writes = || self.steps.iter().skip(1).flat_map(|step| &step.writes);
+        let last: BTreeMap<_, _> = writes().map(|write| (meta::uid(write.object()), &write.after)).collect();
+        let created = |author| writes().filter(move |write| write.author == author && write.before.is_null());
+        let remaining =
+            |author| created(author).map(|write| last[meta::uid(&write.after)]).filter(|it| !it.is_null());
+        let is_extinct = |write: &Write| remaining(Author::Workload).all(|it| kind(it) != kind(&write.after));
+        let unowned = remaining(Author::Controller).filter(|it| it["metadata"]["ownerReferences"].is_null());
+        let names = unowned.map(|object| describe(object, meta::name(object)));
+        if created(Author::Workload).any(is_extinct) { names.collect() } else { Vec::new() }
     }
 }

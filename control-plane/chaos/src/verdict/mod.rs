@@ -78,8 +78,8 @@ impl Expected {
         let wanted = self.steps.get(run.steps.len() - 1).map_or(&[][..], Vec::as_slice);
         let acts = |is_wrong: fn(&Facts, &[Facts], &(Path, Act)) -> bool| {
             let wrong = act_differences(&facts, wanted, is_wrong);
-            let check = wrong.first().map_or("", |(act, _)| check_of(*act));
-            report(check, wrong.into_iter().filter(|(act, _)| check_of(*act) == check).map(|(_, it)| it))
+            let check = wrong.first().map_or("", |(act, _)| words(*act).0);
+            report(check, wrong.into_iter().filter(|(act, _)| words(*act).0 == check).map(|(_, it)| it))
         };
         acts(is_excessive).map_err(Failure::permanent)?;
         let stuck = facts.stuck.iter().cloned();
@@ -103,7 +103,7 @@ impl Expected {
         for runs in &self.steps {
             masked.extend(varying_paths(runs).map(|path| describe(path)));
             masked.extend(
-                varying_acts(runs).map(|(path, act)| format!("{} (times {})", describe(path), verb(*act))),
+                varying_acts(runs).map(|(path, act)| format!("{} (times {})", describe(path), words(*act).1)),
             );
         }
         masked
@@ -267,7 +267,7 @@ fn act_differences(
     let describe = |key @ (path, act): &(Path, Act)| {
         let [found, usual] = [run, first].map(|facts| times(count(facts, key).deliberate));
         let scope = if [&found, &usual].contains(&&times(0)) { " in this step" } else { "" };
-        (*act, (path.clone(), format!("was {} {found}{scope}, but {usual} without faults", verb(*act))))
+        (*act, (path.clone(), format!("was {} {found}{scope}, but {usual} without faults", words(*act).1)))
     };
     keys.into_iter().filter(|key| is_compared(key) && is_wrong(run, wanted, key)).map(describe).collect()
 }
@@ -317,27 +317,16 @@ fn describe(path: &[String]) -> String {
     format!("{} {}", object.join(" "), dotted(keys)).trim_end().to_owned()
 }
 
-fn check_of(act: Act) -> &'static str {
+/// Returns the name of the check that counts an act, and its verb.
+fn words(act: Act) -> (&'static str, &'static str) {
     match act {
-        Act::Created | Act::Deleted => COUNTS,
-        Act::RolledOut => ROLLOUTS,
-        Act::Generated => GENERATED,
-    }
-}
-
-fn verb(act: Act) -> &'static str {
-    match act {
-        Act::Created => "created",
-        Act::Deleted => "deleted",
-        Act::RolledOut => "rolled out",
-        Act::Generated => "generated",
+        Act::Created => (COUNTS, "created"),
+        Act::Deleted => (COUNTS, "deleted"),
+        Act::RolledOut => (ROLLOUTS, "rolled out"),
+        Act::Generated => (GENERATED, "generated"),
     }
 }
 
 fn times(count: usize) -> String {
-    match count {
-        0 => "0 times".to_owned(),
-        1 => "once".to_owned(),
-        _ => format!("{count} times"),
-    }
+    if count == 1 { "once".to_owned() } else { format!("{count} times") }
 }
