@@ -227,7 +227,7 @@ fn occupant<'a>(members: &'a [pb::Member], name: &str, peer_url: &str) -> Option
     started.find(|member| member.name == name || member.peer_ur_ls == [peer_url])
 }
 
-/// Explains why a server cannot join in the place of `other`. Never suggests removing a running server.
+/// Explains why a joining server cannot replace the member `other`. Never suggests removing a running server.
 fn occupied(other: &pb::Member, peer_url: &str, is_running: bool) -> String {
     let (name, url) = (&other.name, other.peer_ur_ls.concat());
     let remedy = match url == peer_url {
