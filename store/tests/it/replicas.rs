@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use futures::future::{join, join_all};
@@ -35,9 +36,12 @@ struct Set {
 }
 
 /// Returns loopback addresses that no other test uses. A replica must keep its port while it restarts.
+///
+/// The IP addresses identify the process, and the port identifies the set. Random addresses would collide.
 fn addresses(count: usize) -> Vec<String> {
-    let (x, y) = (rand::random_range(1..=254_u8), rand::random::<u8>());
-    (1..=count).map(|z| format!("127.{x}.{y}.{z}:12380")).collect()
+    static NEXT_PORT: AtomicU16 = AtomicU16::new(12400);
+    let ([.., x, y], port) = (std::process::id().to_be_bytes(), NEXT_PORT.fetch_add(1, Ordering::Relaxed));
+    (1..=count).map(|z| format!("127.{x}.{y}.{z}:{port}")).collect()
 }
 
 async fn soon<F: Future>(future: F) -> F::Output {
