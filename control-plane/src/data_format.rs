@@ -46,7 +46,8 @@ mod tests {
     async fn a_cluster_of_the_previous_version_gets_nothing_new_until_it_is_finalized() {
         let directory = tempfile::tempdir().unwrap();
         operations::pki::Pki::open(&directory.path().join("pki")).unwrap();
-        let previous = Level(Level::KNOWN.0 - 1);
+        // The last level that serves the previous Kubernetes version.
+        let previous = Level(2);
         let options = store::Options::single(directory.path().join("store"));
         let dependencies = store::Dependencies { level: Some(previous), ..Default::default() };
         let member =

@@ -39,6 +39,14 @@ pub(crate) const WRITE_BYTES_MAX: usize = 4 << 20;
 /// scanning its record. At this size, the header overhead is below 0.1%.
 pub(crate) const LOG_RECORD_BYTES: u64 = 64 << 10;
 
+/// Bytes of entries after which the log starts a new compressed frame. Reading an old entry requires
+/// decompressing its frame up to that entry, which takes a few milliseconds at this size.
+pub(crate) const LOG_FRAME_BYTES: usize = 4 << 20;
+
+/// How far back a compressed record may refer, in bytes. The writer and each reader keep this much in memory. It
+/// is part of the log format, because readers reject a larger window.
+pub(crate) const LOG_WINDOW_BYTES: usize = 2 << 20;
+
 /// Minimum configurable log segment size in bytes, enough for a few small writes.
 pub(crate) const SEGMENT_BYTES_MIN: u64 = 4 << 10;
 

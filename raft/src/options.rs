@@ -50,7 +50,7 @@ pub struct Options {
     /// are served entirely from this cache. Default: 64 MiB.
     pub log_cache_bytes: usize,
     /// The log segment size in bytes. Space is freed in whole segments, and the active segment grows to this
-    /// size in steps. Default: 16 MiB.
+    /// size in steps. This and the other log sizes count entries before compression. Default: 16 MiB.
     pub log_segment_bytes: u64,
     /// Disk space in bytes that the log leaves free, so that a state machine on the same disk can flush. Only
     /// flushed entries can be purged. Default: 0.

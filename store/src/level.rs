@@ -10,8 +10,9 @@
 //! | level | enables |
 //! |---|---|
 //! | 1 | everything that is not named below |
-//! | 2 | the servers above the store serve the API of Kubernetes 1.36; tests use it as the previous version |
+//! | 2 | the servers above the store serve the API of Kubernetes 1.36 |
 //! | 3 | they serve the API of Kubernetes 1.37 |
+//! | 4 | the Raft log and backups are compressed |
 //!
 //! A new command, table or record type needs a new row here and a check of
 //! [`Machine::level`](crate::machine::Machine::level) before use. This module only decides when to raise the
@@ -29,8 +30,10 @@ pub struct Level(pub u32);
 impl Level {
     /// The initial feature level of a new cluster.
     pub const FIRST: Self = Self(1);
+    /// The level from which the Raft log and backups are compressed.
+    pub const COMPRESSION: Self = Self(4);
     /// The highest level that this binary supports.
-    pub const KNOWN: Self = Self(3);
+    pub const KNOWN: Self = Self(4);
 }
 
 impl fmt::Display for Level {

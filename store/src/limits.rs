@@ -16,6 +16,12 @@ pub const ENGINE_BLOB_MEMTABLE_BYTES: usize = 16 << 20;
 /// not raised, because a deletion looks for a blob only at or above this size.
 pub const ENGINE_BLOB_BYTES_MIN: usize = 512;
 
+/// Size of the compression dictionary of one blob SST file. It is stored in the file, and cached like a block.
+pub const ENGINE_DICTIONARY_BYTES: usize = 64 << 10;
+
+/// Bytes of blobs from which a dictionary is sampled. They are buffered while the SST file is written.
+pub const ENGINE_DICTIONARY_SAMPLED_BYTES: usize = 4 << 20;
+
 /// Fraction of a memtable used for its bloom filter. For 32 MiB this is about 2.7 million bits, or 26 bits
 /// for each of 100,000 versions of 300 bytes.
 pub const ENGINE_MEMTABLE_FILTER_RATIO: f64 = 0.01;

@@ -38,6 +38,8 @@ enum Step {
     Jump(u64),
     Commit,
     Reopen,
+    /// Enables compression until the log is reopened.
+    Compress,
 }
 
 fn script() -> Vec<Step> {
@@ -56,6 +58,15 @@ fn script() -> Vec<Step> {
         }
     }
     steps
+}
+
+/// The script with compression, except for a few entries after each start.
+fn compressed_script() -> Vec<Step> {
+    let with_compression = |step| match step {
+        Step::Burst(_) => vec![Step::Compress, step],
+        _ => vec![step],
+    };
+    script().into_iter().flat_map(with_compression).collect()
 }
 
 /// The expected contents of the log at one point in the script.
@@ -159,6 +170,10 @@ async fn perform(log: &mut Log, setup: &Setup, life: &mut CrashStates, step: Ste
             log.save_committed(life.now.last());
             return Ok(());
         }
+        Step::Compress => {
+            log.enable_compression();
+            return Ok(());
+        }
         Step::Reopen => {
             log.close().await?;
             *log = Log::open(setup, StorageFailure::new())?;
@@ -211,6 +226,9 @@ async fn check(disk: &SimDisk, life: &CrashStates, what: &str) {
         life.states
     );
     // The recovered log must accept new writes and survive another crash.
+    if first.terms.len().is_multiple_of(2) {
+        log.enable_compression();
+    }
     let term = first.vote.max(1);
     let next = first.purged.map_or(0, |id| id.index + 1) + first.terms.len() as u64;
     log.save_vote(Vote { term, member: 1, committed: true }).await.unwrap();
@@ -225,16 +243,24 @@ async fn check(disk: &SimDisk, life: &CrashStates, what: &str) {
 
 #[tokio::test]
 async fn acknowledged_writes_survive_every_crash_point() {
-    let steps = script();
+    crash_at_every_point(&script()).await;
+}
+
+#[tokio::test]
+async fn compressed_writes_survive_every_crash_point() {
+    crash_at_every_point(&compressed_script()).await;
+}
+
+async fn crash_at_every_point(steps: &[Step]) {
     let whole = SimDisk::default();
-    let life = run(&whole, &steps).await;
+    let life = run(&whole, steps).await;
     assert_eq!(life.states.len(), 1, "the script runs to its end");
     let operations = whole.operations();
     assert!(operations > 200, "{operations} operations");
     for operation in 0..operations {
         let disk = SimDisk::default();
         disk.crash_after(operation);
-        let life = run(&disk, &steps).await;
+        let life = run(&disk, steps).await;
         // Crash a copy of the disk, so that lingering log tasks cannot write to it afterward.
         let torn = (0..4).map(|seed| Crash::Torn(operation * 4 + seed));
         for crash in [Crash::Nothing, Crash::Everything].into_iter().chain(torn) {
@@ -306,8 +332,13 @@ async fn a_second_crash_over_a_torn_tail_resurrects_nothing() {
 
 #[tokio::test]
 async fn every_bit_flip_in_synced_data_is_detected_or_harmless() {
+    flip_bits(&script()[..20]).await;
+    flip_bits(&compressed_script()[..24]).await;
+}
+
+async fn flip_bits(steps: &[Step]) {
     let disk = SimDisk::default();
-    let life = run(&disk, &script()[..20]).await;
+    let life = run(&disk, steps).await;
     // Let unsynced data survive the crash. The superblock, which records the log's minimum length, is not
     // synced. If it were lost, a bit flip in the last write would look like an incomplete write and go
     // undetected.
@@ -380,8 +411,16 @@ async fn a_full_disk_preserves_data_and_writes_resume_when_space_is_freed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_full_disk_leaves_room_for_votes() {
+    vote_on_a_full_disk(false).await;
+    vote_on_a_full_disk(true).await;
+}
+
+async fn vote_on_a_full_disk(compress: bool) {
     let disk = SimDisk::default();
     let log = Log::open(&Setup { segment_bytes: 256 << 10, ..setup(&disk) }, StorageFailure::new()).unwrap();
+    if compress {
+        log.enable_compression();
+    }
     let mut full = log.full();
     log.save_vote(Vote { term: 1, member: 1, committed: true }).await.unwrap();
     disk.set_capacity(Some(disk.used()));
@@ -393,6 +432,28 @@ async fn a_full_disk_leaves_room_for_votes() {
     }
     log.save_vote(Vote { term: 2, member: 1, committed: true }).await.unwrap();
     log.close().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_compressed_segment_ends_at_its_uncompressed_size_unless_the_disk_is_full() {
+    let disk = SimDisk::default();
+    let setup = Setup { segment_bytes: 256 << 10, ..setup(&disk) };
+    let large = |index| Entry { payload: Payload::Command(vec![7; 4000].into()), ..entry(0, index) };
+    // Each part reopens the log, and holds 40% of a segment.
+    for (part, is_full, segments) in [(0, false, 1), (1, false, 1), (2, true, 1), (3, false, 2)] {
+        let log = Log::open(&setup, StorageFailure::new()).unwrap();
+        log.enable_compression();
+        disk.set_capacity(is_full.then(|| disk.used()));
+        for index in part * 26..(part + 1) * 26 {
+            append_durably(&log, vec![large(index)]).await.unwrap();
+        }
+        assert_eq!(log.shared.index.lock().segments(), segments, "part {part}");
+        for index in 0..(part + 1) * 26 {
+            assert_eq!(log.read(index, index + 1, usize::MAX).await.unwrap(), [large(index)]);
+        }
+        log.close().await.unwrap();
+    }
+    assert!(disk.used() < 100_000, "{} bytes hold 400 kB of entries", disk.used());
 }
 
 /// Durably appends `count` entries, one at a time.

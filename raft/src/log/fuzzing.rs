@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::compression::Compressor;
 use super::directory::LogDirectory;
 use super::layout::{self, Head, Kind, Stamp, Truncation};
 use super::recovery;
@@ -20,7 +21,7 @@ const SEGMENT_BYTES: u64 = 1 << 16;
 ///
 /// The first input byte selects whether the rest is a raw segment or a list of records that get valid
 /// checksums. Each record is a kind byte, a two-byte length and a body. An entries body is a list of entries,
-/// each with a two-byte length prefix.
+/// each with a two-byte length prefix. It is compressed if its kind says so.
 pub(crate) fn segment(bytes: &[u8]) {
     let Some((how, rest)) = bytes.split_first() else { return };
     let content = if how % 2 == 0 { rest.to_vec() } else { sealed(rest) };
@@ -46,6 +47,7 @@ fn directory(disk: &SimDisk) -> LogDirectory {
 
 fn sealed(mut bytes: &[u8]) -> Vec<u8> {
     let (mut out, mut chain) = (Vec::new(), 0);
+    let mut compressor = Compressor::new().expect("there is memory");
     for sequence in 1.. {
         let Some(([kind, low, high], rest)) = bytes.split_first_chunk::<3>() else { break };
         let length = usize::from(u16::from_le_bytes([*low, *high]));
@@ -59,16 +61,16 @@ fn sealed(mut bytes: &[u8]) -> Vec<u8> {
         {
             chain = truncation.chain;
         }
-        let entries = match kind {
-            Kind::Entries => entries(body),
-            _ => None,
-        };
-        layout::write_record(&mut out, stamp, kind, |out| match &entries {
-            None => out.extend(body),
-            Some(entries) => {
-                entries.iter().for_each(|entry| chain = layout::seal_with_length(entry, chain, out));
+        let is_compressed = matches!(kind, Kind::FrameStart | Kind::FrameContinuation);
+        let mut body = body.to_vec();
+        if let Some(entries) = entries(&body).filter(|_| is_compressed || kind == Kind::Entries) {
+            body.clear();
+            entries.iter().for_each(|entry| chain = layout::seal_with_length(entry, chain, &mut body));
+            if is_compressed {
+                body = compressor.compress(&body, kind == Kind::FrameStart).expect("there is memory").1;
             }
-        });
+        }
+        layout::write_record(&mut out, stamp, kind, |out| out.extend(body));
     }
     out
 }
@@ -113,9 +115,11 @@ pub(crate) fn segment_seeds() -> Vec<Vec<u8>> {
         records.iter().flat_map(record).collect::<Vec<u8>>()
     };
     let long = records(&[head.clone(), vote.clone(), entry(0), entries(1..4), committed, purge, entry(4)]);
+    let frame = [(Kind::FrameStart, entry(0).1), (Kind::FrameContinuation, entries(1..4).1)];
+    let compressed = records(&[[head.clone(), vote.clone()], frame].concat());
     let short = records(&[head, vote, entries(0..2), truncation, entries(0..3)]);
     let raw = [&[0], &sealed(&long)[..]].concat();
-    vec![[&[1], &long[..]].concat(), [&[1], &short[..]].concat(), raw]
+    vec![[&[1], &long[..]].concat(), [&[1], &short[..]].concat(), [&[1], &compressed[..]].concat(), raw]
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::disk::File;
 
-/// Number of entries between two anchors (indexed file offsets), and thus the most that a reader has to skip.
-/// Each anchor uses 24 bytes of memory.
+/// Minimum number of entries between two anchors (indexed file offsets). A compressed frame has an anchor only at
+/// its start. Each anchor uses 24 bytes of memory.
 const ENTRIES_PER_ANCHOR: u64 = 64;
 
 /// The disk position of an entry in the sparse index. The entries between this one and the next indexed entry
@@ -51,7 +51,12 @@ impl Index {
         self.apart = true;
     }
 
-    /// Records the offset of a new entry in the newest segment.
+    /// Whether readers must be able to start at the next entry, so that its record cannot continue a frame.
+    pub(super) fn needs_anchor(&self) -> bool {
+        self.apart
+    }
+
+    /// Records the offset of a new entry in the newest segment. Its record must not depend on earlier ones.
     pub(super) fn record_offset(&mut self, index: u64, offset: u64) {
         let near = self.anchors.back().is_some_and(|anchor| index < anchor.index + ENTRIES_PER_ANCHOR);
         let Some(segment) = self.segments.back() else { return };

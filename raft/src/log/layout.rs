@@ -29,6 +29,10 @@
 //! | 4 truncation | [`Truncation`]: entries after this one are discarded |
 //! | 5 purge | [`LogId`](crate::record::LogId): entries up to this one are discarded |
 //! | 6 committed | [`LogId`](crate::record::LogId): a lower bound for the committed entries |
+//! | 7 frame start | like 2, but [compressed](super::compression) |
+//! | 8 frame continuation | like 7, but depends on the records since the last frame start |
+//!
+//! A frame stays within one segment, and ends at a truncation or when the log is closed.
 //!
 //! Layout of a sealed (checksummed) entry:
 //!
@@ -75,11 +79,14 @@ pub(super) enum Kind {
     Truncation = 4,
     Purge = 5,
     Committed = 6,
+    FrameStart = 7,
+    FrameContinuation = 8,
 }
 
 impl Kind {
     pub(super) fn from_number(number: u32) -> Option<Self> {
-        let all = [Self::Head, Self::Entries, Self::Vote, Self::Truncation, Self::Purge, Self::Committed];
+        use Kind::{Committed, Entries, FrameContinuation, FrameStart, Head, Purge, Truncation, Vote};
+        let all = [Head, Entries, Vote, Truncation, Purge, Committed, FrameStart, FrameContinuation];
         all.into_iter().find(|kind| *kind as u32 == number)
     }
 }
@@ -241,12 +248,8 @@ impl Sealed {
     }
 }
 
-/// Decodes and verifies the entries of a record. Yields nothing for other record kinds.
-pub(super) fn entries(kind: Kind, body: Bytes) -> impl Iterator<Item = Result<Sealed, String>> {
-    let mut rest = match kind {
-        Kind::Entries => body,
-        Kind::Head | Kind::Vote | Kind::Truncation | Kind::Purge | Kind::Committed => Bytes::new(),
-    };
+/// Decodes and verifies the uncompressed entries of a record.
+pub(super) fn entries(mut rest: Bytes) -> impl Iterator<Item = Result<Sealed, String>> {
     std::iter::from_fn(move || {
         if rest.is_empty() {
             return None;
@@ -348,14 +351,13 @@ mod tests {
         let first = body.len();
         assert_eq!(body[..LENGTH_BYTES], u32::try_from(first - LENGTH_BYTES).unwrap().to_le_bytes());
         seal_with_length(&entry(8), chain, &mut body);
-        let read = |kind, bytes: &[u8]| entries(kind, Bytes::copy_from_slice(bytes)).collect::<Vec<_>>();
-        let found: Vec<_> = read(Kind::Entries, &body).into_iter().map(Result::unwrap).collect();
+        let read = |bytes: &[u8]| entries(Bytes::copy_from_slice(bytes)).collect::<Vec<_>>();
+        let found: Vec<_> = read(&body).into_iter().map(Result::unwrap).collect();
         assert!(found[0].follows(99) && found[1].follows(chain));
         assert_eq!(found.into_iter().map(|sealed| sealed.entry).collect::<Vec<_>>(), [entry(7), entry(8)]);
 
-        assert!(read(Kind::Vote, &body).is_empty());
         for end in first + 1..body.len() {
-            let cut = read(Kind::Entries, &body[..end]);
+            let cut = read(&body[..end]);
             assert!(cut.len() == 2 && cut[0].is_ok() && cut[1].is_err(), "{end}");
         }
     }

@@ -18,6 +18,7 @@
 //! |---|---|
 //! | [`entry`] | an entry in memory |
 //! | [`layout`] | record and entry formats, file names |
+//! | [`compression`] | compressing entries across records |
 //! | [`segment`] | sequential record reader |
 //! | [`index`] | the segment and offset of each entry |
 //! | [`superblock`] | the log's owner and minimum length |
@@ -30,6 +31,7 @@
 //! | [`read`] | reading evicted entries from disk |
 //! | [`retention`] | how many entries to retain for other members |
 
+mod compression;
 mod directory;
 pub(crate) mod entry;
 pub(crate) mod fuzzing;
@@ -52,6 +54,7 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread;
 
@@ -111,6 +114,7 @@ struct Shared {
     memory: Arc<Mutex<Memory>>,
     failure: StorageFailure,
     full: watch::Sender<bool>,
+    compress: Arc<AtomicBool>,
     work: Work,
     observer: Option<Arc<dyn Observer>>,
     incarnation: u64,
@@ -145,12 +149,14 @@ impl Log {
         let queue = Arc::new(Queue::default());
         let memory = Arc::new(Mutex::new(opened.memory));
         let full = watch::Sender::new(false);
+        let compress = Arc::default();
         let writer = Writer {
             journal: opened.journal,
             queue: Arc::clone(&queue),
             memory: Arc::clone(&memory),
             failure: failure.clone(),
             full: full.clone(),
+            compress: Arc::clone(&compress),
             metrics: setup.metrics.clone(),
             jobs: VecDeque::new(),
             completed: 0,
@@ -180,6 +186,7 @@ impl Log {
             memory,
             failure,
             full,
+            compress,
             work,
             observer,
             incarnation,
@@ -196,6 +203,11 @@ impl Log {
     /// Subscribes to the disk-full flag. While it is set, write jobs wait for space.
     pub(crate) fn full(&self) -> watch::Receiver<bool> {
         self.shared.full.subscribe()
+    }
+
+    /// Compresses the entries that are written from now on, until the log is closed.
+    pub(crate) fn enable_compression(&self) {
+        self.shared.compress.store(true, Ordering::Relaxed);
     }
 
     /// A random number chosen when the log was created. It changes if a member loses its log.

@@ -2,6 +2,7 @@
 
 use parking_lot::Mutex;
 
+use super::compression::Decompressor;
 use super::index::{Index, Run};
 use super::layout::{self, Sealed};
 use super::segment::Reader;
@@ -19,11 +20,12 @@ fn damaged(detail: impl Into<String>) -> Error {
 fn scan(run: Run, from: u64, to: u64, mut take: impl FnMut(Sealed) -> bool) -> Result<u64, Error> {
     let mut next = run.anchor.index;
     let mut reader = Reader::new(run.file, run.anchor.number, run.anchor.offset);
+    let mut decompressor = Decompressor::default();
     let end = run.end.min(to);
     while next < end {
         let record = reader.next().map_err(|error| Error::storage("reading the log", error))?;
         let record = record.ok_or_else(|| damaged(format!("entry {next} is missing")))?;
-        for sealed in layout::entries(record.kind, record.body) {
+        for sealed in layout::entries(decompressor.entries(record).map_err(damaged)?) {
             let sealed = sealed.map_err(damaged)?;
             if sealed.entry.id.index != next {
                 return Err(damaged(format!("found entry {}, expected {next}", sealed.entry.id.index)));

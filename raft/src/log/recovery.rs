@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::compression::Decompressor;
 use super::directory::LogDirectory;
 use super::index::{Index, Segment};
 use super::journal::{self, ActiveSegment, Journal, NextRecord};
@@ -127,12 +128,25 @@ struct Replay {
     /// Whether the first segment's head record has been read.
     started: bool,
     index: Index,
+    decompressor: Decompressor,
+    /// The bytes that compression has saved in the newest segment.
+    saved_bytes: u64,
 }
 
 impl Replay {
     fn new(cache_bytes: usize, epoch_last: u32) -> Self {
-        let (memory, index) = (Memory::new(cache_bytes), Index::default());
-        Self { memory, chain: 0, sequence: 1, epoch: 0, epoch_last, base: 0, started: false, index }
+        Self {
+            memory: Memory::new(cache_bytes),
+            chain: 0,
+            sequence: 1,
+            epoch: 0,
+            epoch_last,
+            base: 0,
+            started: false,
+            index: Index::default(),
+            decompressor: Decompressor::default(),
+            saved_bytes: 0,
+        }
     }
 
     /// Replays all segments and returns the one in which the log ends. Later segments contain no acknowledged
@@ -158,9 +172,10 @@ impl Replay {
             }
             // A killed process may have left unsynced writes. Sync them before appending new records.
             segment.file.sync().map_err(|error| Error::storage("syncing the log", error))?;
-            active = Some(ActiveSegment { number: segment.number, file: segment.file, offset });
+            let saved_bytes = std::mem::take(&mut self.saved_bytes);
+            active = Some(ActiveSegment { number: segment.number, file: segment.file, offset, saved_bytes });
         }
-        if let Some(ActiveSegment { number, file, offset }) = &active {
+        if let Some(ActiveSegment { number, file, offset, .. }) = &active {
             self.check_rest(&Segment { number: *number, file: Arc::clone(file) }, *offset)?;
         }
         for segment in &discarded {
@@ -214,7 +229,7 @@ impl Replay {
     fn apply(&mut self, record: Record) -> Result<(), Error> {
         match record.kind {
             Kind::Head => self.head(decode(&record)?),
-            Kind::Entries => self.entries(record),
+            Kind::Entries | Kind::FrameStart | Kind::FrameContinuation => self.entries(record),
             Kind::Vote => {
                 self.memory.vote = Some(decode::<Vote>(&record)?);
                 Ok(())
@@ -267,13 +282,20 @@ impl Replay {
     }
 
     fn entries(&mut self, record: Record) -> Result<(), Error> {
-        let mut first = true;
-        for sealed in layout::entries(record.kind, record.body) {
+        let Record { kind, sequence, offset, .. } = record;
+        let mut is_anchor = kind != Kind::FrameContinuation;
+        if !is_anchor && self.index.needs_anchor() {
+            return Err(damaged(format!("record {sequence} continues a frame that has ended")));
+        }
+        let stored = record.body.len();
+        let entries = self.decompressor.entries(record).map_err(damaged)?;
+        self.saved_bytes += entries.len().saturating_sub(stored) as u64;
+        for sealed in layout::entries(entries) {
             let sealed = sealed.map_err(damaged)?;
             let index = sealed.entry.id.index;
             self.entry(sealed)?;
-            if std::mem::take(&mut first) {
-                self.index.record_offset(index, record.offset);
+            if std::mem::take(&mut is_anchor) {
+                self.index.record_offset(index, offset);
             }
         }
         Ok(())

@@ -192,7 +192,7 @@ mod tests {
                 let (start, end) =
                     (record.offset as usize, record.offset as usize + HEADER_BYTES + record.body.len());
                 assert_eq!(bytes[start..end], whole[start..end], "round {round}");
-                crate::log::layout::entries(Kind::Entries, record.body.clone()).for_each(drop);
+                crate::log::layout::entries(record.body.clone()).for_each(drop);
             }
             Reader::new(file(&bytes), 5, 0).proves_durable_beyond(0, 0..=u32::MAX).unwrap();
         }

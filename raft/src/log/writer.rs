@@ -7,6 +7,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -31,6 +32,8 @@ pub(super) struct Writer {
     pub(super) failure: StorageFailure,
     /// Whether the disk is full.
     pub(super) full: watch::Sender<bool>,
+    /// Whether to compress entries.
+    pub(super) compress: Arc<AtomicBool>,
     pub(super) metrics: Metrics,
     /// Jobs taken from the queue but not yet written.
     pub(super) jobs: VecDeque<Queued>,
@@ -117,6 +120,9 @@ impl Writer {
     fn try_turn(&mut self) -> Result<Next, Error> {
         if self.jobs.is_empty() {
             return self.headroom(Next::WaitForJobs);
+        }
+        if self.compress.load(Ordering::Relaxed) {
+            self.journal.enable_compression()?;
         }
         let Some(jobs) = self.next_round()? else {
             self.set_full(true);
@@ -248,7 +254,7 @@ impl Writer {
     /// Adds a job's records to the journal's buffer.
     fn collect(&mut self, job: &Job) -> Result<(), Error> {
         match job {
-            Job::Append { entries, .. } => self.journal.append(entries),
+            Job::Append { entries, .. } => self.journal.append(entries)?,
             Job::Vote { vote, .. } => self.journal.vote(*vote),
             Job::Truncate { last, .. } => self.journal.truncate(*last)?,
             Job::Purge { upto } => self.journal.purge(*upto),

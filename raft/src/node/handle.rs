@@ -255,6 +255,14 @@ impl Handle {
         self.short_of_space.send_replace(short);
     }
 
+    /// Compresses this member's log on disk, from the next write until the member stops. Versions without this
+    /// method take such a log for a damaged one, so call it only once they can no longer open the state machine.
+    pub fn enable_log_compression(&self) {
+        if let Some(log) = self.router.group.log.upgrade() {
+            log.enable_compression();
+        }
+    }
+
     /// Reports whether the application cannot reach a service that only the leader provides. If a quorum of
     /// followers reports this for an election timeout, they elect another leader.
     pub fn set_leader_unreachable(&self, is_unreachable: bool) {

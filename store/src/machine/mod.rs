@@ -85,6 +85,7 @@ pub struct Machine {
     token_deadlines: auth::token::Deadlines,
     alarms: Mutex<Arc<BTreeSet<Alarm>>>,
     level: AtomicU32,
+    level_at_open: Level,
     /// The highest cluster feature level that this binary supports.
     known_level: Level,
     work: Work,
@@ -121,6 +122,7 @@ impl Machine {
             token_deadlines,
             alarms: Mutex::new(Arc::new(alarms)),
             level: AtomicU32::new(level.0),
+            level_at_open: level,
             known_level,
             work,
             response_memory: ResponseMemory::default(),
@@ -157,6 +159,11 @@ impl Machine {
     /// Returns the cluster level as applied by this member. Features of higher levels must not be used.
     pub fn level(&self) -> Level {
         Level(self.level.load(Ordering::Acquire))
+    }
+
+    /// Returns the cluster level that was on disk when this member started.
+    pub(crate) fn level_at_open(&self) -> Level {
+        self.level_at_open
     }
 
     fn set_level(&self, level: Level) {

@@ -556,7 +556,9 @@ async fn the_leader_keeps_leases_alive_while_the_log_is_full() {
     follower.lease_grant(short, 60).await.unwrap();
     follower.lease_grant(long, 600).await.unwrap();
     disk.set_capacity(Some(disk.used()));
-    wait_until("the log to be full", async || leader.put("k", vec![7; 100 << 10]).await.is_err()).await;
+    // Random bytes take their full size in the compressed log.
+    let value = || rand::random_iter().take(100 << 10).collect::<Vec<u8>>();
+    wait_until("the log to be full", async || leader.put("k", value()).await.is_err()).await;
     let left_s = async |id| follower.lease_time_to_live(id, false).await.unwrap().ttl_s;
     wait_until("the leases to age", async || left_s(long).await < 598).await;
 

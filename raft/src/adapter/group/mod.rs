@@ -45,7 +45,7 @@ use super::outbound::NetworkFactory;
 use crate::error::Error;
 use crate::failure::StorageFailure;
 use crate::limits;
-use crate::log::Log;
+use crate::log::{Log, WeakLog};
 use crate::network::Peers;
 use crate::options::Options;
 use crate::request::{Outcome, Refusal, Request};
@@ -59,6 +59,7 @@ pub(crate) struct Group {
     pub(crate) leadership: Leadership,
     pub(crate) compaction: Compaction,
     pub(crate) core_stall: CoreStall,
+    pub(crate) log: WeakLog,
     pub(super) machine: Machine,
     cluster_id: u64,
     /// Canceled when this member stops, which closes inbound peer streams.
@@ -75,7 +76,7 @@ impl Group {
         failure: StorageFailure,
     ) -> Result<Self, Error> {
         let configuration = Arc::new(config::configuration(options)?);
-        let log_full = log.full();
+        let (log_full, weak_log) = (log.full(), log.downgrade());
         let store = LogStore::new(log, failure.clone(), machine.applied());
         let lagging = LaggingPeers::default();
         let contact = Arc::new(QuorumContact::new());
@@ -133,6 +134,7 @@ impl Group {
             core_stall: CoreStall::new(consensus.clone()),
             consensus,
             machine,
+            log: weak_log,
             cluster_id: options.cluster_id,
             ending,
         })

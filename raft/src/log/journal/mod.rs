@@ -14,6 +14,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 pub(super) use self::space::is_spare;
+use super::compression::Compressor;
 use super::directory::LogDirectory;
 use super::entry::{Entry, Payload};
 use super::index::Index;
@@ -35,6 +36,8 @@ pub(super) struct ActiveSegment {
     pub(super) file: Arc<dyn File>,
     /// The file offset of the next write.
     pub(super) offset: u64,
+    /// The bytes that compression has saved in this segment.
+    pub(super) saved_bytes: u64,
 }
 
 /// The sequence number and epoch of the next record.
@@ -54,6 +57,8 @@ pub(super) struct Journal {
     capacity: u64,
     /// Records that are not written yet.
     buffer: Vec<u8>,
+    /// `None` until compression is enabled.
+    compressor: Option<Compressor>,
     next_record: NextRecord,
     /// All records below this sequence number are durable.
     durable: u64,
@@ -70,11 +75,13 @@ pub(super) struct Journal {
 
 /// Returns an upper bound on the entry's size on disk, in bytes.
 pub(super) fn entry_bytes(entry: &Entry) -> u64 {
-    match &entry.payload {
-        Payload::Blank => SMALL_BYTES,
-        Payload::Command(command) => SMALL_BYTES + command.len() as u64,
-        Payload::Membership(membership) => SMALL_BYTES + codec::encode(membership).len() as u64,
-    }
+    let payload = match &entry.payload {
+        Payload::Blank => 0,
+        Payload::Command(command) => command.len() as u64,
+        Payload::Membership(membership) => codec::encode(membership).len() as u64,
+    };
+    // Zstandard expands incompressible data by at most 1/256.
+    SMALL_BYTES + payload + payload / 256
 }
 
 /// Returns how many of `entries` fit in the next record, but at least one.
@@ -85,6 +92,10 @@ fn count_fitting(entries: &[Entry]) -> usize {
         bytes <= limits::LOG_RECORD_BYTES
     });
     fit.count().max(1)
+}
+
+fn compression_failed(error: io::Error) -> Error {
+    Error::storage("compressing the log", error)
 }
 
 impl Journal {
@@ -106,6 +117,7 @@ impl Journal {
             active,
             capacity,
             buffer: Vec::new(),
+            compressor: None,
             next_record,
             durable: next_record.sequence,
             failed: false,
@@ -132,8 +144,16 @@ impl Journal {
         offset
     }
 
+    /// Compresses all further entries.
+    pub(super) fn enable_compression(&mut self) -> Result<(), Error> {
+        if self.compressor.is_none() {
+            self.compressor = Some(Compressor::new().map_err(compression_failed)?);
+        }
+        Ok(())
+    }
+
     /// Buffers entries, which must directly follow the last one.
-    pub(super) fn append(&mut self, entries: &[Entry]) {
+    pub(super) fn append(&mut self, entries: &[Entry]) -> Result<(), Error> {
         let mut rest = entries;
         while let Some(first) = rest.first() {
             let (together, others) = rest.split_at(count_fitting(rest));
@@ -146,14 +166,31 @@ impl Journal {
                 );
                 self.head.last = Some(entry.id);
             }
-            let mut chain = self.head.chain;
-            let offset = self.push(Kind::Entries, |body| {
-                together.iter().for_each(|entry| chain = layout::seal_with_length(entry, chain, body));
-            });
-            self.head.chain = chain;
-            self.index.lock().record_offset(first.id.index, offset);
+            let mut sealed = Vec::with_capacity(together.iter().map(entry_bytes).sum::<u64>() as usize);
+            for entry in together {
+                self.head.chain = layout::seal_with_length(entry, self.head.chain, &mut sealed);
+            }
+            self.push_entries(first.id.index, sealed)?;
             rest = others;
         }
+        Ok(())
+    }
+
+    /// Buffers one record of sealed entries. `first` is the index of the first one.
+    fn push_entries(&mut self, first: u64, sealed: Vec<u8>) -> Result<(), Error> {
+        let (size, restart) = (sealed.len(), self.index.lock().needs_anchor());
+        let (kind, body) = match &mut self.compressor {
+            Some(compressor) => compressor.compress(&sealed, restart).map_err(compression_failed)?,
+            None => (Kind::Entries, sealed),
+        };
+        let offset = self.push(kind, |out| out.extend_from_slice(&body));
+        if let Some(active) = &mut self.active {
+            active.saved_bytes += size.saturating_sub(body.len()) as u64;
+        }
+        if kind != Kind::FrameContinuation {
+            self.index.lock().record_offset(first, offset);
+        }
+        Ok(())
     }
 
     pub(super) fn vote(&mut self, vote: Vote) {
@@ -290,7 +327,7 @@ mod tests {
     #[test]
     fn records_are_durable_after_a_sync_only() {
         let mut journal = journal(&SimDisk::default());
-        journal.append(&[entry(0), entry(1)]);
+        journal.append(&[entry(0), entry(1)]).unwrap();
         assert!(!journal.is_durable());
         journal.write().unwrap();
         assert!(!journal.is_durable());
@@ -302,7 +339,7 @@ mod tests {
     #[should_panic(expected = "(S6)")]
     fn a_gap_is_never_written() {
         let mut journal = journal(&SimDisk::default());
-        journal.append(&[entry(0), entry(2)]);
+        journal.append(&[entry(0), entry(2)]).unwrap();
     }
 
     #[test]
@@ -310,7 +347,7 @@ mod tests {
     fn a_failed_sync_is_never_retried() {
         let disk = SimDisk::default();
         let mut journal = journal(&disk);
-        journal.append(&[entry(0)]);
+        journal.append(&[entry(0)]).unwrap();
         disk.fail_sync();
         assert!(journal.sync().is_err());
         drop(journal.sync());

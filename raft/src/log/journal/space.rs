@@ -34,6 +34,10 @@ pub(in crate::log) fn is_spare(name: &str) -> bool {
     name.starts_with("spare-")
 }
 
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 impl Journal {
     fn step(&self) -> u64 {
         self.directory.segment_bytes / STEPS
@@ -66,9 +70,6 @@ impl Journal {
         &mut self,
         mut attempt: impl FnMut(&mut Self) -> io::Result<()>,
     ) -> Result<bool, Error> {
-        let is_full = |error: &io::Error| {
-            matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
-        };
         let outcome = match attempt(self) {
             Err(error) if is_full(&error) => match self.remove_spares() {
                 Ok(true) => attempt(self),
@@ -105,7 +106,17 @@ impl Journal {
         if until > self.directory.segment_bytes.max(self.capacity) && active.offset > HEAD_BYTES {
             return self.begin_segment(bytes);
         }
-        if until > self.capacity {
+        // Count entries at their uncompressed size, because the size of a segment also bounds the time to read
+        // it at startup, and how long purged entries stay on disk. A full disk keeps the current segment in use.
+        if active.saved_bytes > 0 && until + active.saved_bytes > self.directory.segment_bytes {
+            match self.begin_segment(bytes) {
+                Err(error) if is_full(&error) => {}
+                result => return result,
+            }
+        }
+        if let Some(active) = &self.active
+            && until > self.capacity
+        {
             let generous = (until + step).min(self.directory.segment_bytes.max(until));
             match self.directory.preallocate(&*active.file, generous) {
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => {
@@ -168,7 +179,7 @@ impl Journal {
         self.directory.disk.sync_dir(&self.directory.path).map_err(io::Error::other)?;
         self.capacity = file.size()?;
         self.index.lock().add(Segment { number, file: Arc::clone(&file) });
-        self.active = Some(ActiveSegment { number, file, offset: 0 });
+        self.active = Some(ActiveSegment { number, file, offset: 0, saved_bytes: 0 });
         let head = self.head.clone();
         self.push(Kind::Head, |body| codec::encode_into(&head, body));
         Ok(())

@@ -41,7 +41,14 @@ pub(super) fn of_keys(cache: &Cache) -> Result<Options, rocksdb::Error> {
 /// Options for the blob column family. It needs no filters: looked-up blobs always exist, and the tables do
 /// not overlap.
 pub(super) fn of_blobs(cache: &Cache) -> Result<Options, rocksdb::Error> {
-    let mut options = common_options()?;
+    // A block holds only one or two large values, but the values of a table resemble each other. A dictionary
+    // that is sampled from the table makes Kubernetes objects three times smaller than LZ4 does, and a read
+    // still decompresses only one small block.
+    let mut options = common_options()?.get_options_from_string(format!(
+        "compression=kZSTD;compression_opts={{level=1;max_dict_bytes={};max_dict_buffer_bytes={}}}",
+        limits::ENGINE_DICTIONARY_BYTES,
+        limits::ENGINE_DICTIONARY_SAMPLED_BYTES
+    ))?;
     options.set_write_buffer_size(limits::ENGINE_BLOB_MEMTABLE_BYTES);
     let mut table = table_options(cache);
     // Partition the index, so that a point lookup need not load an SST file's entire index.

@@ -69,6 +69,7 @@ pub fn start(tasks: &Tasks, member: &Handle) {
     if options.history_revisions > 0 {
         start("compaction by count", Box::pin(compaction::compact_by_count(all())));
     }
+    start("log compression", Box::pin(upgrades::compress_log(all())));
     start("read failure monitor", Box::pin(stop_if_unreadable(all())));
     start("removal monitor", Box::pin(stop_if_removed(all())));
     start("reverted log check", Box::pin(reverted_logs::run(all())));

@@ -8,11 +8,12 @@ use futures::future::join_all;
 use proto::store::LevelRequest;
 use tokio::time::{Duration, Instant, interval, timeout};
 
-use super::super::Handle;
+use super::super::{Handle, run_blocking};
 use crate::Error;
 use crate::level::{Level, UpgradeTracker};
 use crate::limits::{LEVEL_CHECK_INTERVAL, LEVEL_CHECK_TIMEOUT};
 use crate::machine::command::Command;
+use crate::mvcc;
 
 /// On the leader, raises the cluster level once all members have supported a higher level for
 /// [`upgrade_delay_s`](crate::Options::upgrade_delay_s). A newly bootstrapped cluster skips the delay, unless
@@ -54,6 +55,24 @@ pub async fn run(member: Handle, mut has_bootstrapped: bool) -> Result<(), Error
             tracing::debug!(%level, %error, "failed to raise the cluster level; will retry");
         }
     }
+    std::future::pending().await
+}
+
+/// Enables log compression once the level that allows it is on this member's disk. An older version then refuses
+/// the state for its level. If the level were only in the log, that version would report a damaged log instead.
+#[boxed]
+pub async fn compress_log(member: Handle) -> Result<(), Error> {
+    let machine = member.machine();
+    let mut is_durable = machine.level_at_open() >= Level::COMPRESSION;
+    while !is_durable {
+        tokio::time::sleep(LEVEL_CHECK_INTERVAL).await;
+        if machine.level() >= Level::COMPRESSION {
+            let engine = machine.engine().clone();
+            is_durable =
+                run_blocking(machine.work(), move || engine.flush().map_err(mvcc::Error::from)).await?;
+        }
+    }
+    member.raft().enable_log_compression();
     std::future::pending().await
 }
 

@@ -103,7 +103,10 @@ impl Cluster {
     pub async fn try_write(&self, at: usize, bytes: usize) -> Result<(), tonic::Status> {
         let version = requests::equals("never".into(), pb::compare::TargetUnion::Version(1));
         let never = pb::Compare { result: pb::compare::CompareResult::Greater.into(), ..version };
-        let put = requests::put("never".into(), vec![0; bytes].into());
+        // Random bytes take their full size in a compressed log.
+        let mut value = vec![0; bytes];
+        rand::fill(&mut value[..]);
+        let put = requests::put("never".into(), value.into());
         let txn = pb::TxnRequest { compare: vec![never], success: vec![put], failure: vec![] };
         self.kv(at).txn(txn).await.map(drop)
     }

@@ -65,6 +65,29 @@ pub fn audit_records_cannot_be_forged(cluster: &Cluster) -> anyhow::Result<()> {
     })
 }
 
+/// Returns the compressed entries of a Raft log segment. `raft/src/log/layout.rs` describes the format.
+fn decompressed_entries(mut segment: &[u8]) -> Vec<u8> {
+    let mut frames: Vec<Vec<u8>> = Vec::new();
+    while let Some((header, rest)) = segment.split_first_chunk::<32>() {
+        let length = u32::from_le_bytes([header[4], header[5], header[6], header[7]]) as usize;
+        let Some((body, rest)) = rest.split_at_checked(length.next_multiple_of(8)) else { break };
+        let part = body.get(4..length).unwrap_or_default();
+        match (header[28], frames.last_mut()) {
+            (0, _) => break,
+            (7, _) => frames.push(part.to_vec()),
+            (8, Some(frame)) => frame.extend(part),
+            _ => {}
+        }
+        segment = rest;
+    }
+    let mut entries = Vec::new();
+    for frame in frames {
+        // The log does not finish its frames, so each one ends with an error.
+        _ = zstd::stream::copy_decode(&frame[..], &mut entries);
+    }
+    entries
+}
+
 /// No file contains Secret data in plaintext, and only the owner can read key files.
 pub fn files_do_not_leak_secrets(cluster: &Cluster) -> anyhow::Result<()> {
     let (plain, encoded) = ("never-in-a-file-9f3a7c", "bmV2ZXItaW4tYS1maWxlLTlmM2E3Y");
@@ -72,7 +95,10 @@ pub fn files_do_not_leak_secrets(cluster: &Cluster) -> anyhow::Result<()> {
     // As a control, the same search must find a ConfigMap's data.
     cluster.kubectl(&["create", "configmap", "at-rest", "--from-literal=k=always-in-a-file-1d5b"])?;
     let holds = |path: &Path, text: &str| {
-        let (bytes, text) = (std::fs::read(path).unwrap_or_default(), text.as_bytes());
+        let (mut bytes, text) = (std::fs::read(path).unwrap_or_default(), text.as_bytes());
+        if path.parent().is_some_and(|directory| directory.ends_with("raft/log")) {
+            bytes.extend(decompressed_entries(&bytes));
+        }
         // `contains` is fast even in an unoptimized build, and rules out the large, zero-filled disk reserve.
         bytes.contains(&text[0]) && bytes.windows(text.len()).any(|window| window == text)
     };

@@ -34,8 +34,9 @@ use crate::batch::Booted;
 use crate::limits::{BOOT_MS, CALL_MS, LONG_LOG, SAMPLE_MS, SETTLE_MS};
 use crate::scenarios::expect;
 
-/// The feature level of the binary that a cluster is upgraded from.
-const PREVIOUS_LEVEL: Level = Level(Level::KNOWN.0 - 1);
+/// The feature level of the binary that a cluster is upgraded from: the last one that serves the previous
+/// Kubernetes version.
+const PREVIOUS_LEVEL: Level = Level(2);
 
 /// A cluster that runs the application.
 pub struct Matrix {
