@@ -355,9 +355,16 @@ pub const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a member list request waits for the responding member's own URLs to be published.
 pub const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Size of a chunk in a snapshot file, unless a single entry is larger. Small enough for one message, and
-/// large enough to amortize its checksum.
-pub const IMAGE_CHUNK_BYTES: usize = 256 << 10;
+/// Uncompressed size of a chunk in a snapshot file, unless an entry is larger. Small enough for a message, and
+/// large enough to hold the history of several similar objects, which are compressed together. With 256 KiB,
+/// an image of pods is 40% larger.
+pub const IMAGE_CHUNK_BYTES: usize = 1 << 20;
+
+/// The zstd level of a snapshot file. Level 3 saves only 4% more on an image of pods.
+pub const IMAGE_COMPRESSION_LEVEL: i32 = 1;
+
+/// Maximum size of an image that an export holds in memory to avoid a second pass over the database.
+pub const IMAGE_BUFFER_BYTES_MAX: u64 = 16 << 20;
 
 /// Maximum accepted size of a chunk in a snapshot file. It fits the largest entry, which is at most the size
 /// of a command plus a second copy of its key.

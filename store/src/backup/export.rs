@@ -5,8 +5,9 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::Error;
-use super::image::{Encoder, Header, SizeCounter};
+use super::image::{self, Encoder, Format, Header, Trailer};
 use crate::engine::{Cursor, KEYS_END, Reader};
+use crate::limits::IMAGE_BUFFER_BYTES_MAX;
 use crate::mvcc::hash::Content;
 use crate::mvcc::layout;
 use crate::mvcc::meta::{self, Revisions};
@@ -26,51 +27,63 @@ pub struct Origin {
 /// abort the export by returning `Break`.
 pub type Sink<'s> = dyn FnMut(Bytes, u64) -> ControlFlow<()> + 's;
 
-/// Streams a point-in-time snapshot image of `reader` to `sink`. Returns `None` if the sink aborts. Reads the
-/// state twice, because the header contains the image's length and hash. Blocks the calling thread.
-pub fn export(reader: &dyn Reader, origin: Origin, sink: &mut Sink<'_>) -> Result<Option<Header>, Error> {
+/// Streams a point-in-time snapshot image of `reader` to `sink`. Returns `None` if the sink aborts. The header
+/// contains the image's length and hash, so an image that is too large to buffer is encoded twice. Blocks the
+/// calling thread.
+pub fn export(
+    reader: &dyn Reader,
+    origin: Origin,
+    format: Format,
+    sink: &mut Sink<'_>,
+) -> Result<Option<Header>, Error> {
     meta::check_format(reader)?;
     let mut cursor = reader.scan_cursor(b"", &KEYS_END);
-    let header = compute_header(cursor.as_mut(), origin)?;
-    let mut left = header.bytes;
+    let (header, buffered) = first_pass(cursor.as_mut(), origin, format)?;
+    let (mut trailer, mut left) = (Trailer::default(), header.bytes);
     let mut emit = |bytes: Bytes| {
+        trailer.update(&bytes);
         left -= bytes.len() as u64;
         sink(bytes, left)
     };
-    let mut encoder = Encoder::default();
-    if emit(encoder.header(&header)).is_break() {
+    if emit(header.encode(format)).is_break() {
         return Ok(None);
     }
-    let mut ended = false;
-    visit(cursor.as_mut(), &mut |key, value| {
-        if let Some(chunk) = encoder.entry(key, value) {
-            ended = emit(chunk).is_break();
-        }
-        Ok(if ended { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-    })?;
-    if ended || emit(encoder.finish()).is_break() {
-        return Ok(None);
-    }
-    Ok(Some(header))
+    let sent = match buffered {
+        Some(chunks) => chunks.into_iter().try_for_each(emit),
+        None => encode(cursor.as_mut(), format, &mut |_, _| Ok(()), &mut emit)?,
+    };
+    Ok((sent.is_continue() && sink(trailer.finish(), 0).is_continue()).then_some(header))
 }
 
-/// Computes the snapshot file's header in a first pass over the database.
-fn compute_header(cursor: &mut dyn Cursor, origin: Origin) -> Result<Header, Error> {
+/// Computes the image's header. Also returns the chunks, unless they exceed [`IMAGE_BUFFER_BYTES_MAX`].
+fn first_pass(
+    cursor: &mut dyn Cursor,
+    origin: Origin,
+    format: Format,
+) -> Result<(Header, Option<Vec<Bytes>>), Error> {
     let Revisions { current: revision, compacted } = current_revisions(cursor)?;
-    let mut content = Content::new(compacted, revision);
-    let mut measure = SizeCounter::default();
-    let mut entries = 0;
-    visit(cursor, &mut |key, value| {
+    let (mut content, mut entries) = (Content::new(compacted, revision), 0);
+    let mut see = |key: &[u8], value: &[u8]| {
         entries += 1;
-        measure.entry(key, value);
         if key.first() == Some(&layout::VERSIONS) {
             content.push(key, value)?;
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(())
+    };
+    let (mut chunk_bytes, mut buffered) = (0, Some(Vec::new()));
+    let _never_aborted = encode(cursor, format, &mut see, &mut |chunk| {
+        chunk_bytes += chunk.len() as u64;
+        match &mut buffered {
+            Some(chunks) if chunk_bytes <= IMAGE_BUFFER_BYTES_MAX => chunks.push(chunk),
+            Some(_) | None => buffered = None,
+        }
+        ControlFlow::Continue(())
     })?;
     let Origin { cluster_id, member_id, made_unix_ms } = origin;
-    let (hash, keys, bytes) = (content.hash(), content.keys(), measure.finish());
-    Ok(Header { cluster_id, member_id, revision, compacted, made_unix_ms, entries, keys, bytes, hash })
+    let (hash, keys, bytes) = (content.hash(), content.keys(), image::total_bytes(chunk_bytes));
+    let header =
+        Header { cluster_id, member_id, revision, compacted, made_unix_ms, entries, keys, bytes, hash };
+    Ok((header, buffered))
 }
 
 /// Reads the current and compacted revisions through `cursor`, which must span all tables.
@@ -83,17 +96,27 @@ pub(super) fn current_revisions(cursor: &mut dyn Cursor) -> Result<Revisions, Er
     }
 }
 
-type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Error> + 'v;
+type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> Result<(), Error> + 'v;
 
-/// Calls `take` for every database entry that belongs in a snapshot file.
-fn visit(cursor: &mut dyn Cursor, take: &mut Visit<'_>) -> Result<(), Error> {
-    let position = meta::position_key();
+/// Encodes the database entries that belong in an image. Calls `see` for every entry and `emit` for every
+/// chunk, until `emit` aborts.
+fn encode(
+    cursor: &mut dyn Cursor,
+    format: Format,
+    see: &mut Visit<'_>,
+    emit: &mut dyn FnMut(Bytes) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>, Error> {
+    let (mut encoder, position) = (Encoder::new(format), meta::position_key());
     cursor.seek(b"")?;
     while let Some((key, _)) = cursor.entry() {
-        if key != position && take(key, &cursor.value()?)?.is_break() {
-            return Ok(());
+        if key != position {
+            let value = cursor.value()?;
+            see(key, &value)?;
+            if encoder.entry(key, &value).is_some_and(|chunk| emit(chunk).is_break()) {
+                return Ok(ControlFlow::Break(()));
+            }
         }
         cursor.next()?;
     }
-    Ok(())
+    Ok(emit(encoder.finish()))
 }

@@ -6,10 +6,9 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use super::export::{Origin, export};
-use super::image::{Decoder, Header};
+use super::image::{Decoder, Format, Header};
 use super::{Error, image};
 use crate::engine::Reader;
-use crate::limits::IMAGE_CHUNK_BYTES;
 use crate::mvcc::hash::Content;
 use crate::mvcc::{layout, meta};
 
@@ -57,11 +56,12 @@ pub fn rename(from: &Path, to: &Path) -> Result<(), Error> {
     durable_file::rename(from, to).map_err(Error::file("name", to))
 }
 
-/// Saves the contents of `reader` as a snapshot file.
+/// Saves the contents of `reader` as a snapshot file, in the format of its cluster's level.
 pub fn save(reader: &dyn Reader, origin: Origin, path: &Path) -> Result<Header, Error> {
     let mut draft = Draft::create(path)?;
     let mut failed = None;
-    let header = export(reader, origin, &mut |bytes, _| match draft.write(&bytes) {
+    let format = Format::at(meta::read_level(reader)?);
+    let header = export(reader, origin, format, &mut |bytes, _| match draft.write(&bytes) {
         Ok(()) => ControlFlow::Continue(()),
         Err(error) => {
             failed = Some(error);
@@ -86,7 +86,7 @@ pub fn is_image(path: &Path) -> Result<bool, Error> {
 /// Opens a snapshot file and reads its header.
 pub fn open(path: &Path) -> Result<Decoder<BufReader<File>>, Error> {
     let file = File::open(path).map_err(Error::file("open", path))?;
-    image::Decoder::new(BufReader::with_capacity(IMAGE_CHUNK_BYTES, file))
+    image::Decoder::new(BufReader::new(file))
 }
 
 /// Reads a whole snapshot file and verifies the chunk checksums, the SHA-256, the order and number of

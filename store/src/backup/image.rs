@@ -3,7 +3,7 @@
 //! | offset | bytes | header |
 //! |---|---|---|
 //! | 0 | 8 | `KNTKIMG` and a line feed |
-//! | 8 | 4 | version of this format, 1 |
+//! | 8 | 4 | version of this format: 1, or 2 if the chunks are compressed |
 //! | 12 | 4 | version of the layout of the entries, [`meta::FORMAT`] |
 //! | 16 | 8 | cluster id |
 //! | 24 | 8 | source member id |
@@ -12,7 +12,7 @@
 //! | 48 | 8 | creation time, milliseconds since the Unix epoch |
 //! | 56 | 8 | number of entries |
 //! | 64 | 8 | number of keys that exist at the revision |
-//! | 72 | 8 | total image size |
+//! | 72 | 8 | total image size, as stored |
 //! | 80 | 4 | content hash at the revision, as returned by HashKV |
 //! | 84 | 4 | CRC-32C of bytes 0 to 84 |
 //!
@@ -20,7 +20,10 @@
 //! |---|---|---|
 //! | 0 | 4 | payload length; 0 marks the last chunk |
 //! | 4 | 4 | CRC-32C of the chunk number (u64) and the payload |
-//! | 8 | n | whole entries: key length u32, value length u32, key, value; in key order throughout the image |
+//! | 8 | n | payload of whole entries: key length u32, value length u32, key, value; in key order throughout the image |
+//!
+//! In version 2, each payload but the empty last one is a single zstd frame that declares its content size.
+//! Frames are independent, so a reader needs memory for one chunk, whatever window a frame asks for.
 //!
 //! | bytes | trailer |
 //! |---|---|
@@ -35,21 +38,39 @@ use std::io::Read;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use sha2::{Digest, Sha256};
+use zstd::bulk::Compressor;
+use zstd::zstd_safe;
 
 use super::Error;
-use crate::limits::{IMAGE_CHUNK_BYTES, IMAGE_CHUNK_BYTES_MAX};
+use crate::level::Level;
+use crate::limits::{IMAGE_CHUNK_BYTES, IMAGE_CHUNK_BYTES_MAX, IMAGE_COMPRESSION_LEVEL};
 use crate::mvcc::meta;
 
 /// The magic number at the start of an image.
 pub const MAGIC: &[u8; 8] = b"KNTKIMG\n";
-const FORMAT: u32 = 1;
 
 /// The header size in bytes.
 pub const HEADER_BYTES: usize = 88;
-const CHUNK_HEADER_BYTES: u64 = 8;
+const CHUNK_HEADER_BYTES: usize = 8;
 const ENTRY_HEADER_BYTES: usize = 8;
 const ALIGNMENT: u64 = 512;
 const DIGEST_BYTES: u64 = 32;
+
+/// A version of the image format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    /// Uncompressed chunks, which every release can read.
+    Plain = 1,
+    /// Compressed chunks.
+    Compressed = 2,
+}
+
+impl Format {
+    /// Returns the most compact format that every binary that can run a cluster at `level` can read.
+    pub fn at(level: Level) -> Self {
+        if level >= Level::COMPRESSION { Self::Compressed } else { Self::Plain }
+    }
+}
 
 /// The metadata at the start of an image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,10 +97,10 @@ pub struct Header {
 
 impl Header {
     /// Encodes the header, including its checksum.
-    pub fn encode(&self) -> Bytes {
+    pub fn encode(&self, format: Format) -> Bytes {
         let mut out = BytesMut::with_capacity(HEADER_BYTES);
         out.put_slice(MAGIC);
-        out.put_u32_le(FORMAT);
+        out.put_u32_le(format as u32);
         out.put_u32_le(u32::from(meta::FORMAT));
         out.put_u64_le(self.cluster_id);
         out.put_u64_le(self.member_id);
@@ -95,7 +116,7 @@ impl Header {
         out.freeze()
     }
 
-    fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<Self, Error> {
+    fn decode(bytes: &[u8; HEADER_BYTES]) -> Result<(Self, Format), Error> {
         let damaged = |offset, detail: String| Err(Error::Damaged { offset, detail });
         let mut fields = &bytes[..];
         if !bytes.starts_with(MAGIC) {
@@ -117,70 +138,45 @@ impl Header {
         if fields.get_u32_le() != crc32c::crc32c(&bytes[..HEADER_BYTES - 4]) {
             return damaged(0, "the header does not match its checksum".to_owned());
         }
-        if format != FORMAT || layout != u32::from(meta::FORMAT) {
+        let known = [Format::Plain, Format::Compressed].into_iter().find(|known| *known as u32 == format);
+        let Some(format) = known.filter(|_| layout == u32::from(meta::FORMAT)) else {
             return Err(Error::Refused(format!(
-                "the image has format {format} and layout {layout}; this version reads {FORMAT} and {}",
+                "the image has format {format} and layout {layout}; this version reads formats 1 and 2, and layout {}",
                 meta::FORMAT
             )));
-        }
+        };
         if header.revision < header.compacted || header.compacted < 0 {
             return damaged(32, format!("revision {} before {}", header.revision, header.compacted));
         }
-        Ok(header)
+        Ok((header, format))
     }
 }
 
-/// Computes the size of an image without encoding it.
-#[derive(Debug, Default)]
-pub struct SizeCounter {
-    filled: usize,
-    bytes: u64,
-}
-
-impl SizeCounter {
-    /// Counts an entry.
-    pub fn entry(&mut self, key: &[u8], value: &[u8]) {
-        let length = entry_bytes(key, value);
-        if is_full(self.filled, length) {
-            self.close();
-        }
-        self.filled += length;
-    }
-
-    fn close(&mut self) {
-        if self.filled > 0 {
-            self.bytes += CHUNK_HEADER_BYTES + self.filled as u64;
-            self.filled = 0;
-        }
-    }
-
-    /// Returns the total image size in bytes.
-    pub fn finish(mut self) -> u64 {
-        self.close();
-        let end = HEADER_BYTES as u64 + self.bytes + CHUNK_HEADER_BYTES;
-        end.next_multiple_of(ALIGNMENT) + DIGEST_BYTES
-    }
-}
-
-/// Encodes entries as an image.
-#[derive(Debug, Default)]
+/// Encodes entries as the chunks between an image's header and its trailer. The same entries always give the
+/// same chunks.
 pub struct Encoder {
-    payload: BytesMut,
+    compressor: Option<Compressor<'static>>,
+    payload: Vec<u8>,
     chunks: u64,
-    offset: u64,
-    digest: Sha256,
 }
 
 impl Encoder {
-    /// Encodes the header. Must be called first.
-    pub fn header(&mut self, header: &Header) -> Bytes {
-        self.seen(header.encode())
+    /// Creates an encoder for the first chunk of an image.
+    pub fn new(format: Format) -> Self {
+        let compressor = (format == Format::Compressed).then(|| {
+            let mut compressor = Compressor::new(IMAGE_COMPRESSION_LEVEL).expect("the level is valid");
+            // A chunk's CRC covers only the compressed bytes. This checksum covers the entries.
+            compressor.include_checksum(true).expect("the parameter is valid");
+            compressor
+        });
+        Self { compressor, payload: Vec::new(), chunks: 0 }
     }
 
     /// Adds an entry. Returns the previous chunk if it is full.
     pub fn entry(&mut self, key: &[u8], value: &[u8]) -> Option<Bytes> {
         let length = |bytes: &[u8]| u32::try_from(bytes.len()).expect("keys and values are below 4 GiB");
-        let full = is_full(self.payload.len(), entry_bytes(key, value)).then(|| self.chunk());
+        let filled = self.payload.len() + ENTRY_HEADER_BYTES + key.len() + value.len();
+        let full = (!self.payload.is_empty() && filled > IMAGE_CHUNK_BYTES).then(|| self.chunk());
         self.payload.put_u32_le(length(key));
         self.payload.put_u32_le(length(value));
         self.payload.put_slice(key);
@@ -188,43 +184,55 @@ impl Encoder {
         full
     }
 
-    /// Returns the remaining chunks and the trailer.
+    /// Returns the remaining chunks.
     pub fn finish(mut self) -> Bytes {
-        let mut out = BytesMut::new();
-        if !self.payload.is_empty() {
-            out.put_slice(&self.chunk());
-        }
-        out.put_slice(&self.chunk());
-        let zeros = self.offset.next_multiple_of(ALIGNMENT) - self.offset;
-        let zeros = self.seen(Bytes::from(vec![0; usize::try_from(zeros).expect("below the alignment")]));
-        out.put_slice(&zeros);
-        out.put_slice(&self.digest.finalize());
-        out.freeze()
+        let partial = if self.payload.is_empty() { Bytes::new() } else { self.chunk() };
+        [partial, self.chunk()].concat().into()
     }
 
     fn chunk(&mut self) -> Bytes {
-        let payload = self.payload.split();
-        let mut out = BytesMut::with_capacity(payload.len() + 8);
+        let compressor = self.compressor.as_mut().filter(|_| !self.payload.is_empty());
+        let compressed =
+            compressor.map(|it| it.compress(&self.payload).expect("any input can be compressed"));
+        let payload = compressed.as_ref().unwrap_or(&self.payload);
+        let mut out = BytesMut::with_capacity(CHUNK_HEADER_BYTES + payload.len());
         out.put_u32_le(u32::try_from(payload.len()).expect("a chunk is below 4 GiB"));
-        out.put_u32_le(chunk_crc(self.chunks, &payload));
-        out.put_slice(&payload);
+        out.put_u32_le(chunk_crc(self.chunks, payload));
+        out.put_slice(payload);
+        self.payload.clear();
         self.chunks += 1;
-        self.seen(out.freeze())
+        out.freeze()
     }
+}
 
-    fn seen(&mut self, bytes: Bytes) -> Bytes {
+/// Computes the trailer of an image from its header and chunks.
+#[derive(Debug, Default)]
+pub struct Trailer {
+    offset: u64,
+    digest: Sha256,
+}
+
+impl Trailer {
+    /// Adds the next bytes of the image.
+    pub fn update(&mut self, bytes: &[u8]) {
         self.offset += bytes.len() as u64;
-        self.digest.update(&bytes);
-        bytes
+        self.digest.update(bytes);
+    }
+
+    /// Encodes the trailer.
+    pub fn finish(self) -> Bytes {
+        let zeros = padding(self.offset);
+        [&zeros[..], &self.digest.chain_update(&zeros).finalize()].concat().into()
     }
 }
 
-fn entry_bytes(key: &[u8], value: &[u8]) -> usize {
-    ENTRY_HEADER_BYTES + key.len() + value.len()
+/// Returns the size of an image whose encoded chunks have `chunk_bytes` in total.
+pub fn total_bytes(chunk_bytes: u64) -> u64 {
+    (HEADER_BYTES as u64 + chunk_bytes).next_multiple_of(ALIGNMENT) + DIGEST_BYTES
 }
 
-fn is_full(filled: usize, more: usize) -> bool {
-    filled > 0 && filled + more > IMAGE_CHUNK_BYTES
+fn padding(offset: u64) -> Vec<u8> {
+    vec![0; usize::try_from(offset.next_multiple_of(ALIGNMENT) - offset).expect("below the alignment")]
 }
 
 fn chunk_crc(number: u64, payload: &[u8]) -> u32 {
@@ -236,6 +244,7 @@ fn chunk_crc(number: u64, payload: &[u8]) -> u32 {
 pub struct Decoder<R> {
     input: R,
     header: Header,
+    format: Format,
     offset: u64,
     chunks: u64,
     digest: Sha256,
@@ -244,11 +253,11 @@ pub struct Decoder<R> {
 impl<R: Read> Decoder<R> {
     /// Reads the header.
     pub fn new(input: R) -> Result<Self, Error> {
-        let mut decoder =
-            Self { input, header: Header::default(), offset: 0, chunks: 0, digest: Sha256::new() };
+        let (header, format) = (Header::default(), Format::Plain);
+        let mut decoder = Self { input, header, format, offset: 0, chunks: 0, digest: Sha256::new() };
         let mut bytes = [0; HEADER_BYTES];
         decoder.fill(&mut bytes)?;
-        decoder.header = Header::decode(&bytes)?;
+        (decoder.header, decoder.format) = Header::decode(&bytes)?;
         Ok(decoder)
     }
 
@@ -266,11 +275,12 @@ impl<R: Read> Decoder<R> {
     pub fn chunk(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, Error> {
         let start = self.offset;
         let damaged = |detail: String| Error::Damaged { offset: start, detail };
-        let mut fields = [0; 8];
+        let mut fields = [0; CHUNK_HEADER_BYTES];
         self.fill(&mut fields)?;
         let mut fields = &fields[..];
         let (length, crc) = (fields.get_u32_le() as usize, fields.get_u32_le());
-        if length > IMAGE_CHUNK_BYTES_MAX {
+        // Compression slightly enlarges random data.
+        if length > zstd_safe::compress_bound(IMAGE_CHUNK_BYTES_MAX) {
             return Err(damaged(format!("chunk {} claims {length} bytes", self.chunks)));
         }
         let mut payload = vec![0; length];
@@ -283,14 +293,16 @@ impl<R: Read> Decoder<R> {
             self.finish()?;
             return Ok(None);
         }
+        if self.format == Format::Compressed {
+            payload =
+                decompress(&payload).map_err(|why| damaged(format!("cannot decompress a chunk: {why}")))?;
+        }
         let entries = entries(payload.into());
         entries.map(Some).ok_or_else(|| damaged("a chunk ends in the middle of an entry".to_owned()))
     }
 
     fn finish(&mut self) -> Result<(), Error> {
-        let zeros = self.offset.next_multiple_of(ALIGNMENT) - self.offset;
-        let mut padding = vec![0; usize::try_from(zeros).expect("below the alignment")];
-        self.fill(&mut padding)?;
+        self.fill(&mut padding(self.offset))?;
         let digest = self.digest.finalize_reset();
         let mut expected = [0; DIGEST_BYTES as usize];
         self.fill(&mut expected)?;
@@ -327,6 +339,21 @@ impl<R: Read> Decoder<R> {
     }
 }
 
+/// Decompresses a payload into a buffer of the size that it declares. No other memory depends on the frame.
+fn decompress(frame: &[u8]) -> Result<Vec<u8>, String> {
+    // Keep untrusted input away from the library's decoders for obsolete formats.
+    if !frame.starts_with(&zstd_safe::MAGICNUMBER.to_le_bytes())
+        || zstd_safe::find_frame_compressed_size(frame) != Ok(frame.len())
+    {
+        return Err("it is not a single zstd frame".to_owned());
+    }
+    let declared = zstd_safe::get_frame_content_size(frame).ok().flatten();
+    let bytes = declared.and_then(|bytes| usize::try_from(bytes).ok());
+    let bytes =
+        bytes.filter(|bytes| *bytes <= IMAGE_CHUNK_BYTES_MAX).ok_or("its size is unknown or too large")?;
+    zstd::bulk::decompress(frame, bytes).map_err(|error| error.to_string())
+}
+
 fn entries(mut payload: Bytes) -> Option<Vec<(Bytes, Bytes)>> {
     let mut entries = Vec::new();
     while !payload.is_empty() {
@@ -346,28 +373,33 @@ fn entries(mut payload: Bytes) -> Option<Vec<(Bytes, Bytes)>> {
 mod tests {
     use super::*;
 
-    fn image(count: usize) -> (Header, Vec<u8>) {
-        let value = vec![7; 1000];
-        let entries: Vec<_> = (0..count).map(|number| format!("{number:06}")).collect();
-        let mut measure = SizeCounter::default();
-        entries.iter().for_each(|key| measure.entry(key.as_bytes(), &value));
+    const FORMATS: [Format; 2] = [Format::Plain, Format::Compressed];
+
+    fn image(format: Format, count: usize) -> (Header, Vec<u8>) {
+        let (mut encoder, mut chunks) = (Encoder::new(format), Vec::new());
+        for number in 0..count {
+            chunks.extend(encoder.entry(format!("{number:06}").as_bytes(), &[7; 1000]).unwrap_or_default());
+        }
+        chunks.extend(encoder.finish());
+        around(format, &chunks)
+    }
+
+    /// Adds a header and a trailer to encoded chunks.
+    fn around(format: Format, chunks: &[u8]) -> (Header, Vec<u8>) {
         let header = Header {
             cluster_id: 1,
             member_id: 2,
             revision: 9,
             compacted: 3,
             made_unix_ms: 5,
-            entries: count as u64,
+            entries: 8,
             keys: 4,
-            bytes: measure.finish(),
+            bytes: total_bytes(chunks.len() as u64),
             hash: 6,
         };
-        let mut encoder = Encoder::default();
-        let mut out = encoder.header(&header).to_vec();
-        for key in &entries {
-            out.extend(encoder.entry(key.as_bytes(), &value).unwrap_or_default());
-        }
-        out.extend(encoder.finish());
+        let (mut out, mut trailer) = ([&header.encode(format), chunks].concat(), Trailer::default());
+        trailer.update(&out);
+        out.extend(trailer.finish());
         (header, out)
     }
 
@@ -382,27 +414,62 @@ mod tests {
 
     #[test]
     fn an_image_has_its_declared_length_and_round_trips() {
-        for count in [0, 1, 2000] {
-            let (header, bytes) = image(count);
+        for (format, count) in FORMATS.into_iter().flat_map(|it| [0, 1, 3000].map(|count| (it, count))) {
+            let (header, bytes) = image(format, count);
             assert_eq!(bytes.len() as u64, header.bytes);
             assert_eq!(bytes.len() % 512, 32, "etcdctl expects a checksum behind whole sectors");
             assert_eq!(read(&bytes).unwrap(), (header, count));
         }
         let golden = b"KNTKIMG\n\x01\0\0\0\x03\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0";
-        assert!(image(0).1.starts_with(golden));
+        assert!(image(Format::Plain, 0).1.starts_with(golden));
+        assert!(image(Format::Compressed, 0).1.starts_with(b"KNTKIMG\n\x02\0\0\0"));
     }
 
     #[test]
     fn bit_flips_and_truncation_are_detected() {
-        let (_, bytes) = image(3);
-        for at in 0..bytes.len() {
-            let mut flipped = bytes.clone();
-            flipped[at] ^= 1 << (at % 8);
-            assert!(read(&flipped).is_err(), "a bit of byte {at} was flipped");
-            assert!(read(&bytes[..at]).is_err(), "cut at {at}");
+        for (_, bytes) in FORMATS.map(|format| image(format, 3)) {
+            for at in 0..bytes.len() {
+                let mut flipped = bytes.clone();
+                flipped[at] ^= 1 << (at % 8);
+                assert!(read(&flipped).is_err(), "a bit of byte {at} was flipped");
+                assert!(read(&bytes[..at]).is_err(), "cut at {at}");
+            }
+            let mut longer = bytes;
+            longer.push(0);
+            assert!(read(&longer).is_err());
         }
-        let mut longer = bytes;
-        longer.push(0);
-        assert!(read(&longer).is_err());
+    }
+
+    #[test]
+    fn hostile_frames_are_rejected_although_the_checksums_match() {
+        // A frame (RFC 8878) with a window of 2 GiB, whose blocks each expand to 128 KiB of zeros.
+        let frame = |declared: Option<u64>, blocks: usize| {
+            let size =
+                declared.map_or(vec![0, 21 << 3], |it| [&[0xc0, 21 << 3][..], &it.to_le_bytes()].concat());
+            let magic = zstd_safe::MAGICNUMBER.to_le_bytes();
+            [&magic[..], &size, &[2, 0, 16, 0].repeat(blocks - 1), &[3, 0, 16, 0]].concat()
+        };
+        let read_frame = |payload: Vec<u8>| {
+            let chunks = Encoder { compressor: None, payload, chunks: 0 }.finish();
+            read(&around(Format::Compressed, &chunks).1)
+        };
+        let good = frame(Some(128 << 10), 1);
+        assert_eq!(read_frame(good.clone()).unwrap().1, (128 << 10) / ENTRY_HEADER_BYTES);
+        let mut wrong_checksum =
+            Encoder::new(Format::Compressed).compressor.unwrap().compress(&[0; 8]).unwrap();
+        *wrong_checksum.last_mut().unwrap() ^= 1;
+        for (frame, expected) in [
+            (frame(Some(8 << 30), 1 << 16), "too large"),
+            (frame(None, 1 << 16), "unknown"),
+            (frame(Some(128 << 10), 1 << 16), "too small"),
+            (frame(Some(256 << 10), 1), "corruption"),
+            (wrong_checksum, "checksum"),
+            (good.repeat(2), "single zstd frame"),
+            (good[..good.len() - 1].to_vec(), "single zstd frame"),
+            ([&[0x27], &good[1..]].concat(), "single zstd frame"),
+        ] {
+            let error = read_frame(frame).unwrap_err();
+            assert!(matches!(&error, Error::Damaged { detail, .. } if detail.contains(expected)), "{error}");
+        }
     }
 }

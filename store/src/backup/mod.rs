@@ -11,7 +11,8 @@
 //!
 //! An image is a file with all database entries at one point in time. It holds plain keys and values rather
 //! than RocksDB files, so any later version can read it, verify it without opening a database, and restore
-//! any revision that it contains. An etcd snapshot is converted to an image before it is restored.
+//! any revision that it contains. It is compressed once the cluster's [level](crate::level) rules out a
+//! rollback to a version that cannot read that. An etcd snapshot is converted to an image before it is restored.
 //!
 //! As in etcd, a restored cluster is a new cluster. Its IDs are derived from the image, so members restored
 //! from different images cannot form a cluster. Its revisions start above any that the old cluster served,
@@ -37,3 +38,6 @@ pub use image::Header;
 
 /// The gRPC metadata key with which a client requests an [image] instead of an etcd snapshot.
 pub const WANTS_IMAGE: &str = "kontiki-image";
+
+/// The value of [`WANTS_IMAGE`] from a client that can read compressed images. Older clients send `true`.
+pub const ACCEPTS_COMPRESSED: &str = "zstd";

@@ -16,7 +16,7 @@ use tonic::transport::Endpoint;
 
 use crate::backup::directory::{Directory, Manifest, Part, Retention};
 use crate::backup::export::{Origin, export};
-use crate::backup::image::{Decoder, HEADER_BYTES};
+use crate::backup::image::{Decoder, Format, HEADER_BYTES};
 use crate::engine::Engine;
 use crate::member::bootstrap;
 use crate::mvcc::hash::Content;
@@ -124,18 +124,22 @@ fn with_checksums(mut image: Vec<u8>) -> Vec<u8> {
     image
 }
 
-/// Returns fuzzing seeds for [`image`]: a snapshot of `engine`, once for each value of the leading mode byte.
+/// Returns fuzzing seeds for [`image`]: a snapshot of `engine`, once for each format and each value of the
+/// leading mode byte.
 pub fn image_seeds(engine: &dyn Engine) -> Vec<Vec<u8>> {
     let origin = Origin { cluster_id: 1, member_id: 2, made_unix_ms: 1_700_000_000_000 };
-    let mut image = Vec::new();
-    let result = export(engine.reader().as_ref(), origin, &mut |bytes, _| {
-        image.extend_from_slice(&bytes);
-        ControlFlow::Continue(())
-    });
-    let header = result.expect("the engine can be read").expect("the sink never aborts");
-    assert_eq!(header.bytes, image.len() as u64);
-    assert_eq!(with_checksums(image.clone()), image, "its checksums are correct");
-    [0, 1].map(|how| [&[how], &image[..]].concat()).into()
+    let seeds = |format| {
+        let mut image = Vec::new();
+        let result = export(engine.reader().as_ref(), origin, format, &mut |bytes, _| {
+            image.extend_from_slice(&bytes);
+            ControlFlow::Continue(())
+        });
+        let header = result.expect("the engine can be read").expect("the sink never aborts");
+        assert_eq!(header.bytes, image.len() as u64);
+        assert_eq!(with_checksums(image.clone()), image, "its checksums are correct");
+        [0, 1].map(|how| [&[how], &image[..]].concat())
+    };
+    [Format::Plain, Format::Compressed].map(seeds).concat()
 }
 
 /// Reads the identity file in a data directory, as at startup. Returns the member and cluster IDs.

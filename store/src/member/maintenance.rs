@@ -8,7 +8,7 @@ use store_client::{Error, KeyRange, KeyValue, Range, Revision};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::Handle;
-use crate::backup::{self, etcd, export, file};
+use crate::backup::{self, etcd, export, file, image::Format};
 use crate::data_dir::Identity;
 use crate::engine::{Blocking, Reader};
 use crate::limits::{IMAGE_PIECES_IN_FLIGHT, IMAGES_MAX, IMAGES_WAITING_MAX};
@@ -102,9 +102,19 @@ impl<'a> Maintenance<'a> {
     /// Like [`image`](Self::image), for callers that have already confirmed that this member is up to date. On
     /// a member that has just joined, the image is valid but empty.
     pub fn image_without_catching_up(self) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
+        self.image_in(Format::at(self.member.level()))
+    }
+
+    /// Like [`image`](Self::image), for clients that cannot read compressed images.
+    pub(crate) async fn plain_image(self) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
+        self.catch_up().await?;
+        self.image_in(Format::Plain)
+    }
+
+    fn image_in(self, format: Format) -> Result<mpsc::Receiver<SnapshotPiece>, Error> {
         let member = self.member.clone();
         self.snapshot(move |reader, sink| {
-            export::export(reader, member.maintenance().origin(), sink).map(drop)
+            export::export(reader, member.maintenance().origin(), format, sink).map(drop)
         })
     }
 

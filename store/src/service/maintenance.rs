@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 
 use super::authentication::{Allow, Needs};
 use super::{Api, ETCD_CLUSTER_VERSION, ETCD_VERSION, error};
-use crate::backup::WANTS_IMAGE;
+use crate::backup::{ACCEPTS_COMPRESSED, WANTS_IMAGE};
 use crate::member::alarms;
 
 fn alarm_member((member_id, alarm): (u64, u8)) -> pb::AlarmMember {
@@ -150,9 +150,10 @@ impl pb::maintenance_server::Maintenance for Api {
         // Recovery needs a snapshot of a member that has lost its quorum. With a quorum, the member catches
         // up first, so the caller is checked again for each piece.
         let caller = self.authorize_with(&request, Allow::Root, Needs::Ready).await?.handle.clone();
-        let pieces = match request.metadata().contains_key(WANTS_IMAGE) {
-            true => self.handle.maintenance().image().await,
-            false => self.handle.maintenance().etcd_snapshot().await,
+        let pieces = match request.metadata().get(WANTS_IMAGE) {
+            Some(accepted) if accepted == ACCEPTS_COMPRESSED => self.handle.maintenance().image().await,
+            Some(_) => self.handle.maintenance().plain_image().await,
+            None => self.handle.maintenance().etcd_snapshot().await,
         };
         let pieces = ReceiverStream::new(pieces.map_err(error::status)?);
         let pieces = pieces.then(move |piece| {

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use proto::etcd::etcdserverpb::{SnapshotRequest, maintenance_client::MaintenanceClient};
+use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
 use store::backup::directory::{Directory, Retention};
-use store::backup::image::{Decoder, Encoder, SizeCounter};
+use store::backup::image::{self, Decoder, Encoder, Format, Trailer};
 use store::backup::restore::{BUMP_DEFAULT, Plan, PointInTime, Restored, run_with};
-use store::backup::{Error, Header, WANTS_IMAGE, etcd, file, stopped};
+use store::backup::{ACCEPTS_COMPRESSED, Error, Header, WANTS_IMAGE, etcd, file, stopped};
 use store::engine::{Batch, rocks::RocksEngine};
-use store::limits::RECORD_BYTES_MAX;
+use store::level::Level;
+use store::limits::{IMAGE_BUFFER_BYTES_MAX, RECORD_BYTES_MAX};
 use store::mvcc::{self, meta::FORMAT};
 use store::{Handle, Listeners, Options, Server};
 use store_client::testing::{delete, list, put, watch_prefix};
@@ -277,7 +279,7 @@ async fn etcd_clients_get_the_etcd_format_unless_they_request_an_image() {
             bytes.extend(message.blob);
         }
         assert_eq!(remaining, 0);
-        assert!(messages > 4, "it comes in pieces");
+        assert!(messages > 3, "it comes in pieces");
         let path = scratch.path().join(name);
         std::fs::write(&path, bytes).unwrap();
         path
@@ -286,10 +288,64 @@ async fn etcd_clients_get_the_etcd_format_unless_they_request_an_image() {
     etcd::verify(&snapshot).unwrap();
     let status = etcd::status(&snapshot).unwrap();
     assert_eq!((status.keys, status.revision), (300, 301));
-    let mut request = tonic::Request::new(SnapshotRequest {});
-    request.metadata_mut().insert(WANTS_IMAGE, "true".parse().unwrap());
-    let image = save(request, "image").await;
-    assert_eq!(file::verify(&image, |_, _| Ok(())).unwrap().keys, 300);
+    wait_for("the newest level", || (kv.level() == Level::KNOWN).then_some(())).await;
+    for (accepted, expected) in [("true", Format::Plain), (ACCEPTS_COMPRESSED, Format::Compressed)] {
+        let mut request = tonic::Request::new(SnapshotRequest {});
+        request.metadata_mut().insert(WANTS_IMAGE, accepted.parse().unwrap());
+        let image = save(request, "image").await;
+        assert_eq!(file::verify(&image, |_, _| Ok(())).unwrap().keys, 300);
+        assert_format(&image, expected);
+    }
+}
+
+fn assert_format(image: &Path, expected: Format) {
+    assert_eq!(std::fs::read(image).unwrap()[image::MAGIC.len()], expected as u8);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_image_is_compressed_only_if_no_rollback_needs_it() {
+    let previous = Level(Level::COMPRESSION.0 - 1);
+    for (level, format, bytes) in
+        [(previous, Format::Plain, 200_000..300_000), (Level::COMPRESSION, Format::Compressed, 0..20_000)]
+    {
+        let scratch = tempfile::tempdir().unwrap();
+        let [data_dir, image, work] = ["old", "image", "work"].map(|name| scratch.path().join(name));
+        let dependencies = store::Dependencies { level: Some(level), ..Default::default() };
+        let options = quick(Options::single(&data_dir));
+        let server = Server::start_with(options, Listeners::default(), dependencies).await.unwrap();
+        let kv = server.handle();
+        wait_for("the level", || (kv.level() == level).then_some(())).await;
+        let value = random(10_000);
+        for _ in 0..20 {
+            kv.put("key", value.clone()).await.unwrap();
+        }
+        let header = save(&kv, &image).await;
+        assert!(bytes.contains(&header.bytes), "{header:?}");
+        assert_format(&image, format);
+        assert_eq!(run(&plan(&image, scratch.path().join("new"))).unwrap().keys, 1);
+        server.stop().await.unwrap();
+        stopped::image(&data_dir, &image, &work).await.unwrap();
+        assert_format(&image, format);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_image_that_is_too_large_to_buffer_has_its_declared_size() {
+    let scratch = tempfile::tempdir().unwrap();
+    let server = Server::start(quick(Options::single(scratch.path().join("old")))).await.unwrap();
+    let kv = server.handle();
+    wait_for("the newest level", || (kv.level() == Level::KNOWN).then_some(())).await;
+    let value = [random(1 << 20), vec![0; 1000]].concat();
+    for key in 0..=IMAGE_BUFFER_BYTES_MAX >> 20 {
+        kv.put(key.to_string(), value.clone()).await.unwrap();
+    }
+    assert!(save(&kv, &scratch.path().join("image")).await.bytes > IMAGE_BUFFER_BYTES_MAX);
+}
+
+fn random(bytes: usize) -> Vec<u8> {
+    let mut value = vec![0; bytes];
+    StdRng::seed_from_u64(1).fill_bytes(&mut value);
+    value
 }
 
 /// Two of three members are permanently lost. The third has every acknowledged write in its state or its log.
@@ -437,13 +493,17 @@ async fn a_member_backs_itself_up_on_a_schedule() {
 
 /// Encodes an image, and fills in its length and its number of entries.
 fn encode(header: Header, entries: &[(Bytes, Bytes)]) -> Vec<u8> {
-    let (mut size, mut encoder) = (SizeCounter::default(), Encoder::default());
-    entries.iter().for_each(|(key, value)| size.entry(key, value));
-    let header = Header { entries: entries.len() as u64, bytes: size.finish(), ..header };
-    let mut pieces = vec![encoder.header(&header)];
-    pieces.extend(entries.iter().filter_map(|(key, value)| encoder.entry(key, value)));
-    pieces.push(encoder.finish());
-    pieces.concat()
+    let mut encoder = Encoder::new(Format::Compressed);
+    let mut chunks: Vec<_> = entries.iter().filter_map(|(key, value)| encoder.entry(key, value)).collect();
+    chunks.push(encoder.finish());
+    let chunks = chunks.concat();
+    let header =
+        Header { entries: entries.len() as u64, bytes: image::total_bytes(chunks.len() as u64), ..header };
+    let (mut image, mut trailer) =
+        ([&header.encode(Format::Compressed)[..], &chunks].concat(), Trailer::default());
+    trailer.update(&image);
+    image.extend(trailer.finish());
+    image
 }
 
 fn decode(image: &[u8]) -> Vec<(Bytes, Bytes)> {

@@ -83,9 +83,11 @@ async fn restore_recovers_secrets_and_keys_without_overwriting() {
     let secret =
         serde_json::json!({"metadata": {"namespace": "default", "name": "kept"}, "stringData": {"a": "b"}});
     old.client().create(&serde_json::from_value::<Secret>(secret).unwrap()).await.unwrap();
-    // Advance the revision well beyond that of a new cluster.
+    // Advance the revision well beyond that of a new cluster. Encrypted data does not compress, so the backup is also
+    // large enough for a restore to start before it finds that the end is missing.
     for number in 0..50 {
-        let more = serde_json::json!({"metadata": {"namespace": "default", "name": format!("s{number}")}});
+        let more = serde_json::json!({"metadata": {"namespace": "default", "name": format!("s{number}")},
+            "stringData": {"a": "b".repeat(4000)}});
         old.client().create(&serde_json::from_value::<Secret>(more).unwrap()).await.unwrap();
     }
     while !has_old_lease(&old).await {

@@ -13,7 +13,7 @@ use store::backup::etcd::{self, ChecksumPolicy};
 use store::backup::file::{self, Draft};
 use store::backup::restore::{self, BUMP_DEFAULT, Plan, PointInTime};
 use store::backup::source::{Image, Kind, hidden_sibling};
-use store::backup::{WANTS_IMAGE, stopped};
+use store::backup::{ACCEPTS_COMPRESSED, WANTS_IMAGE, stopped};
 use store::clock::{self, now_unix_ms};
 use store::history;
 use store::limits::IMAGE_CHUNK_BYTES_MAX;
@@ -162,7 +162,7 @@ async fn save(
         .max_decoding_message_size(2 * IMAGE_CHUNK_BYTES_MAX);
     let mut request = tonic::Request::new(SnapshotRequest {});
     if wants_image {
-        request.metadata_mut().insert(WANTS_IMAGE, MetadataValue::from_static("true"));
+        request.metadata_mut().insert(WANTS_IMAGE, MetadataValue::from_static(ACCEPTS_COMPRESSED));
     }
     let mut stream = client.snapshot(request).await?.into_inner();
     let mut draft = Draft::create(path)?;
