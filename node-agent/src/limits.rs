@@ -126,9 +126,6 @@ pub const WAITING_MESSAGE_BYTES_MAX: usize = 4_096;
 /// How long to delay the status update of a new pod that has no IP yet. Most pods get their IP within this
 /// time.
 pub const STATUS_HOLD: Duration = Duration::from_millis(500);
-/// How long Events are buffered for batching. A starting pod whose image is already present emits three
-/// Events within this time.
-pub const EVENT_LINGER: Duration = Duration::from_millis(250);
 /// Backoff for deleting a terminated pod from the API. Short, because a StatefulSet cannot create the
 /// replacement pod until the deletion succeeds.
 pub const DELETE_RETRY: Policy = Policy::exact(Duration::from_secs(1), Duration::from_secs(10));
@@ -476,9 +473,15 @@ pub const REFERENCE_POLL_PERIOD: Duration = Duration::from_secs(60);
 pub const PROBE_PERMIT_HOLD_MAX: Duration = Duration::from_secs(1);
 /// Delay before restarting a pod worker that panicked.
 pub const WORKER_PANIC_PAUSE: Duration = Duration::from_secs(10);
-/// Lease renewals are aligned to wall-clock multiples of this interval, so that many nodes share one store
-/// commit. With 5,000 nodes, each batch has 250 renewals.
-pub const LEASE_SLOT: Duration = Duration::from_millis(500);
+/// Lease renewals are aligned to wall-clock multiples of this interval, at which the servers renew their own
+/// Leases, so that they all share one store commit.
+pub const LEASE_TICK: Duration = Duration::from_secs(2);
+/// The number of evenly spaced slots per [`LEASE_TICK`] in a large cluster. With 5,000 nodes, each slot has 250
+/// renewals.
+pub const LEASE_SLOTS: u32 = 4;
+/// The number of writes to the cluster between two renewals from which it counts as large. Each node causes one,
+/// so at most 250 nodes share the first slot for this reason.
+pub const LEASE_SPREAD_WRITES_MIN: u64 = 1_250;
 /// Period over which a node staggers resuming its interrupted ConfigMap and Secret watches. A 5,000-node
 /// cluster has about 100,000 such watches.
 pub const REFERENCE_RESUME_SPREAD: Duration = Duration::from_secs(40);

@@ -52,7 +52,7 @@
 //!    commands and appends them.
 //! 2. The entries are now readable from memory. The writer thread checksums, writes and syncs them while one
 //!    pipelined stream per peer replicates them. Commands that arrive during a sync share the next one, but
-//!    no command is delayed to fill a batch.
+//!    no command is delayed to fill a batch, unless its sender marks it as [`Urgency::Deferrable`].
 //! 3. An entry is committed once a majority, not necessarily including the leader, has synced it. The state
 //!    machine receives all available committed commands as one [`Batch`] on a blocking thread, and the
 //!    responses are returned.
@@ -193,4 +193,5 @@ pub use metrics::Metrics;
 pub use network::{CertificateFilter, PeerTls, Service};
 pub use node::{Handle, Node};
 pub use options::Options;
+pub use request::Urgency;
 pub use state_machine::{Batch, CommandBytes, Committed, LogIndex, StateMachine, StateMachineError, Term};

@@ -123,6 +123,17 @@ pub(crate) const CORE_PROBE_TIMEOUT: Duration = Duration::from_millis(50);
 /// Maximum proposals that openraft's core task batches into one log append.
 pub(crate) const API_BATCH_MAX: u64 = 4096;
 
+/// Maximum time that the leader holds a deferrable proposal. Small compared to any lease duration.
+pub(crate) const DEFERRAL_MAX: Duration = Duration::from_millis(200);
+
+/// The leader stops holding deferrable proposals if none arrives for this long. It covers the usual skew between
+/// the clocks of senders that share a tick, and lets a sender with one proposal in flight make 20 per second.
+pub(crate) const DEFERRAL_GAP: Duration = Duration::from_millis(50);
+
+/// Maximum deferrable proposals that the leader holds. Each occupies a flow control seat of an API server, and
+/// the priority level of the nodes has 73 seats by default.
+pub(crate) const DEFERRED_MAX: usize = 64;
+
 /// Maximum in-flight proposals per member. Further ones fail with [`Overloaded`](crate::Error::Overloaded).
 pub(crate) const PROPOSALS_MAX: usize = 64 * 1024;
 

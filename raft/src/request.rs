@@ -10,10 +10,19 @@ use crate::error::Error;
 use crate::member::{Member, MemberId};
 use crate::record::{self, Failure, LogId, Patch, Response};
 
+/// Whether a command may wait for others, so that they share one append and one sync.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// The leader appends the command at once.
+    Immediate,
+    /// The leader may hold the command for up to 200 ms. The next immediate command ends the wait.
+    Deferrable,
+}
+
 /// A request to the leader.
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
-    Propose(Bytes),
+    Propose(Bytes, Urgency),
     ReadIndex,
     AddLearner(MemberId, Member),
     Promote(MemberId),
@@ -49,13 +58,13 @@ impl From<Error> for Refusal {
 impl Request {
     /// Converts a decoded record to a request. `record` must borrow from `buffer`, which the command shares
     /// without copying.
-    pub(crate) fn from_record(record: record::Request<'_>, buffer: &Bytes) -> Self {
+    pub(crate) fn from_record(record: record::Request<'_>, buffer: &Bytes, urgency: Urgency) -> Self {
         let member = |record: record::Member| {
             let (id, member) = record.into_member();
             (MemberId(id), member)
         };
         match record {
-            record::Request::Propose(command) => Self::Propose(buffer.slice_ref(command)),
+            record::Request::Propose(command) => Self::Propose(buffer.slice_ref(command), urgency),
             record::Request::ReadIndex => Self::ReadIndex,
             record::Request::AddLearner(record) => {
                 let (id, member) = member(record);
@@ -74,7 +83,7 @@ impl Request {
 
     pub(crate) fn as_record(&self) -> record::Request<'_> {
         match self {
-            Self::Propose(command) => record::Request::Propose(command),
+            Self::Propose(command, _) => record::Request::Propose(command),
             Self::ReadIndex => record::Request::ReadIndex,
             Self::AddLearner(id, member) => record::Request::AddLearner(record::Member::of(id.0, member)),
             Self::Promote(id) => record::Request::Promote(id.0),

@@ -1,5 +1,7 @@
 //! Wall clock access. Other modules read the time only from here, and decision logic takes it as an argument.
 
+use std::time::Duration;
+
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 
@@ -18,6 +20,18 @@ pub fn time() -> Time {
 /// Returns the current time as a `MicroTime`, as used in Leases.
 pub fn micro_time() -> MicroTime {
     MicroTime(now())
+}
+
+/// Returns the time from `now` until the wall clock next shows a multiple of `period`. Periodic writes that wait
+/// for it share a commit across machines.
+///
+/// The result is between an eighth of `period` and `period`, so a wrong clock causes neither a late write nor
+/// a busy loop.
+#[doc(hidden)]
+pub fn until_tick(now: Timestamp, period: Duration) -> Duration {
+    let passed_ns = now.as_duration().unsigned_abs().as_nanos().checked_rem(period.as_nanos()).unwrap_or(0);
+    let left = period.saturating_sub(Duration::from_nanos(u64::try_from(passed_ns).unwrap_or(0)));
+    if left < period / 8 { period / 2 } else { left }
 }
 
 /// A simultaneous reading of the wall clock and the monotonic clock.
@@ -55,9 +69,15 @@ pub fn whole_seconds(at: Timestamp) -> Time {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
+
+    #[test]
+    fn a_tick_is_never_late_or_immediate() {
+        for (now_ms, expected_ms) in [(10_000, 2000), (10_060, 1940), (11_700, 300), (11_999, 1000)] {
+            let left = until_tick(Timestamp::from_millisecond(now_ms).unwrap(), Duration::from_secs(2));
+            assert_eq!(left.as_millis(), expected_ms);
+        }
+    }
 
     #[test]
     fn a_clock_step_is_detected() {

@@ -105,6 +105,9 @@ pub const EVENTS_PENDING_MAX: usize = 1_000;
 /// Maximum number of events per batch call. Each event occupies a flow control seat on the API server, so
 /// larger batches would crowd out other requests.
 pub const EVENT_BATCH_MAX: usize = 16;
+/// How long events wait for a batch to fill, so that they share a request and a commit. A starting pod whose
+/// image is already present emits three events within this time.
+pub const EVENT_LINGER: Duration = Duration::from_millis(250);
 /// How long shutdown waits for pending events. Enough for a healthy API server, without hanging on an
 /// unresponsive one.
 pub const EVENT_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);

@@ -18,8 +18,8 @@ use api::{
     objects::{Scope, Target},
     protected::{Protected, SERVERS},
 };
-use client::timers;
-use futures::future::{BoxFuture, join_all};
+use client::{clock, timers};
+use futures::future::{BoxFuture, OptionFuture, join_all};
 use jiff::Timestamp;
 use registry::{Caller, ListOptions, PatchBody, Registry, WriteOptions};
 use serde_json::{Value, json};
@@ -59,6 +59,7 @@ pub struct Presence {
     /// The time of the last [`Self::maintain`].
     maintained: Option<Instant>,
     identity: identity_lease::Holder,
+    identity_renewed: Option<Instant>,
     /// The revision of our Lease after the last renewal; 0 if it is unknown.
     revision: u64,
     renewals: Renewals,
@@ -95,6 +96,7 @@ impl Presence {
             renewed: None,
             maintained: None,
             identity: identity_lease::Holder::new(&options.name, address),
+            identity_renewed: None,
             revision: 0,
             renewals: Renewals::default(),
             clocks: Clocks::default(),
@@ -119,35 +121,45 @@ impl Presence {
                 }
                 self.maintained = Some(Instant::now());
             }
-            shutdown.run_until_cancelled(tokio::time::sleep(timers::SERVER_PROBE)).await;
+            let pause = clock::until_tick(Timestamp::now(), timers::SERVER_PROBE);
+            shutdown.run_until_cancelled(tokio::time::sleep(pause)).await;
         }
     }
 
-    /// Restores deleted system objects and renews the identity Lease. A stuck webhook must not delay the renewal
-    /// of the server's own Lease, so the time is limited.
+    /// Restores deleted system objects.
     async fn maintain(&mut self) -> Result<(), Status> {
-        let work = async {
+        limited(async {
             let servers = registry::bootstrap::restore_servers(&self.registry, &self.settings.servers).await;
-            let objects = registry::bootstrap::restore(&self.registry).await;
-            let renewed = self.identity.renew(&self.registry, self.renewals.0.len() <= 1).await;
-            servers.and(objects).and(renewed)
-        };
-        let limited = tokio::time::timeout(Duration::from_secs(LIFETIME_S / 2), work).await;
-        limited.unwrap_or_else(|_| Err(Status::timeout("the requests did not complete")))
+            servers.and(registry::bootstrap::restore(&self.registry).await)
+        })
+        .await
+    }
+
+    /// Renews the server's Lease and its identity Lease if they are due. Concurrent renewals share a commit.
+    async fn renew(&mut self) -> Result<(), Status> {
+        let (is_alone, now) = (self.renewals.servers.len() <= 1, Timestamp::now());
+        let lifetime_s = if is_alone { LONE_LIFETIME_S } else { LIFETIME_S };
+        let period = Duration::from_secs(lifetime_s) / timers::RENEWALS_PER_LEASE;
+        if !is_due(self.renewed.map(|at| at.elapsed()), period, now) {
+            return Ok(());
+        }
+        let name = lease_name(&self.name);
+        let skips = may_skip_renewal(&self.registry, self.member.as_ref(), &name, self.revision);
+        let own = (!skips).then(|| self.lease(lifetime_s)).map(|own| upsert(&self.registry, leases(), own));
+        let identity = is_due(self.identity_renewed.map(|at| at.elapsed()), UPKEEP, now)
+            .then(|| limited(self.identity.renew(&self.registry, is_alone)));
+        let (own, identity) = tokio::join!(OptionFuture::from(own), OptionFuture::from(identity));
+        if let Some(outcome) = identity {
+            outcome.unwrap_or_else(|why| tracing::debug!(%why, "cannot renew the identity Lease"));
+            self.identity_renewed = Some(Instant::now());
+        }
+        self.revision = own.transpose()?.unwrap_or(self.revision);
+        self.renewed = Some(Instant::now());
+        Ok(())
     }
 
     async fn round(&mut self) -> Result<(), Status> {
-        let lifetime_s = if self.renewals.0.len() > 1 { LIFETIME_S } else { LONE_LIFETIME_S };
-        if self
-            .renewed
-            .is_none_or(|at| at.elapsed() >= Duration::from_secs(lifetime_s) / timers::RENEWALS_PER_LEASE)
-        {
-            let name = lease_name(&self.name);
-            if !may_skip_renewal(&self.registry, self.member.as_ref(), &name, self.revision) {
-                self.revision = self.renew(lifetime_s).await?;
-            }
-            self.renewed = Some(Instant::now());
-        }
+        self.renew().await?;
         let live = self.live().await?;
         if self.rotating_ca.has_changed().unwrap_or(false) {
             self.settings.ca.clone_from(&self.rotating_ca.borrow_and_update());
@@ -171,7 +183,7 @@ impl Presence {
         Ok(())
     }
 
-    async fn renew(&self, lifetime_s: u64) -> Result<u64, Status> {
+    fn lease(&self, lifetime_s: u64) -> Value {
         let name = lease_name(&self.name);
         let mut lease = json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
@@ -185,7 +197,7 @@ impl Presence {
         let lags = self.member.as_ref().and_then(|member| lags(&member.raft().status()));
         lease["metadata"]["annotations"][LAGS] =
             lags.map(|lags| json!(lags).to_string()).unwrap_or_default().into();
-        upsert(&self.registry, leases(), lease).await
+        lease
     }
 
     async fn live(&mut self) -> Result<Vec<SocketAddr>, Status> {
@@ -200,7 +212,7 @@ impl Presence {
             })
             .collect();
         let misdated = self.check_clocks(&leases).await;
-        let renewing = self.renewals.observe(&leases).into_iter();
+        let renewing = self.renewals.observe(&leases, Instant::now()).into_iter();
         let others: Vec<SocketAddr> = renewing.filter(|address| *address != self.address).collect();
         let if_listening = |address| if_listening(self.connect, address);
         let mut addresses: Vec<SocketAddr> =
@@ -245,6 +257,22 @@ impl Presence {
             leases.iter().filter(|lease| verdict.wrong.iter().any(|name| name == api::meta::name(lease)));
         wrong.filter_map(address).collect()
     }
+}
+
+/// Limits the time of work that a stuck webhook can block, so that it does not delay the renewal of the server's
+/// own Lease for too long.
+async fn limited(work: impl Future<Output = Result<(), Status>>) -> Result<(), Status> {
+    let outcome = tokio::time::timeout(Duration::from_secs(LIFETIME_S / 2), work).await;
+    outcome.unwrap_or_else(|_| Err(Status::timeout("the requests did not complete")))
+}
+
+/// Whether a renewal is due in the round that starts at `now`, given the time `since` the last one. It is due at
+/// the wall-clock multiples of `period`, where it shares a commit with the other renewals of the cluster, and
+/// after `period` whatever the clock shows.
+fn is_due(since: Option<Duration>, period: Duration, now: Timestamp) -> bool {
+    let nearest_s = (now.as_duration().unsigned_abs() + timers::SERVER_PROBE / 2).as_secs();
+    let is_tick = nearest_s.is_multiple_of(period.as_secs());
+    since.is_none_or(|since| since >= period || is_tick && since >= timers::SERVER_PROBE / 2)
 }
 
 /// Returns whether a server may [skip the renewal](Registry::may_skip_renewal) of one of its Leases. Skipping
@@ -351,24 +379,32 @@ pub(crate) async fn upsert(
     }
 }
 
-const _: () = assert!(timers::SERVER_PROBE.as_millis() == 1000, "`Renewals` counts rounds as seconds");
+const _: () = assert!(timers::SERVER_PROBE.as_millis() == 1000, "`is_due` needs one round per second");
 
-/// Each server's last Lease renewal time, and the number of polling rounds since it changed. A round takes at
-/// least a second.
+/// Tracks for how long the servers' Leases have not changed.
 #[derive(Default)]
-struct Renewals(BTreeMap<String, (Value, u64)>);
+struct Renewals {
+    /// Each server's last renewal time, and for how long it has been observed.
+    servers: BTreeMap<String, (Value, Duration)>,
+    observed: Option<Instant>,
+}
 
 impl Renewals {
     /// Records one round of Leases, and returns the addresses of the servers that are still renewing theirs.
-    fn observe(&mut self, leases: &[Protected<Value>]) -> Vec<SocketAddr> {
-        let before = std::mem::take(&mut self.0);
+    fn observe(&mut self, leases: &[Protected<Value>], now: Instant) -> Vec<SocketAddr> {
+        // A longer gap between rounds means that this server or the store has stalled.
+        let passed =
+            self.observed.replace(now).map_or(Duration::ZERO, |at| (now - at).min(timers::SERVER_PROBE));
+        let before = std::mem::take(&mut self.servers);
         let address_if_live = |lease: &Protected<Value>| {
             let (name, renewed) = (api::meta::name(lease), &lease["spec"]["renewTime"]);
-            let rounds =
-                before.get(name).filter(|(last, _)| last == renewed).map_or(0, |(_, rounds)| rounds + 1);
-            self.0.insert(name.to_owned(), (renewed.clone(), rounds));
+            let unchanged = before.get(name).filter(|(last, _)| last == renewed);
+            let silence = unchanged.map_or(Duration::ZERO, |(_, silence)| *silence + passed);
+            self.servers.insert(name.to_owned(), (renewed.clone(), silence));
             let address = address(lease)?;
-            (rounds < lease["spec"]["leaseDurationSeconds"].as_u64()?.min(LONE_LIFETIME_S)).then_some(address)
+            let lifetime_s = lease["spec"]["leaseDurationSeconds"].as_u64()?.min(LONE_LIFETIME_S);
+            // Round to the nearest round, because some are slightly shorter than a second.
+            (silence + timers::SERVER_PROBE / 2 < Duration::from_secs(lifetime_s)).then_some(address)
         };
         leases.iter().filter_map(address_if_live).collect()
     }
@@ -388,16 +424,36 @@ mod tests {
     fn a_lease_cannot_extend_its_own_lifetime() {
         let leases = [lease(&json!({"leaseDurationSeconds": 999_999}))];
         let mut renewals = Renewals::default();
-        assert!((0..=LONE_LIFETIME_S).any(|_| renewals.observe(&leases).is_empty()));
+        let begin = Instant::now();
+        let mut times = (0..=LONE_LIFETIME_S).map(|seconds| begin + Duration::from_secs(seconds));
+        assert!(times.any(|now| renewals.observe(&leases, now).is_empty()));
+    }
+
+    #[test]
+    fn a_renewal_is_due_on_the_shared_tick_or_after_its_period() {
+        for (since_ms, now_ms, expected) in [
+            (None, 11_000, true),
+            (Some(950), 11_001, false),
+            (Some(1_950), 12_001, true),
+            (Some(950), 11_999, true),
+            (Some(400), 12_400, false),
+            (Some(2_000), 11_000, true),
+        ] {
+            let (since, now) =
+                (since_ms.map(Duration::from_millis), Timestamp::from_millisecond(now_ms).unwrap());
+            assert_eq!(is_due(since, Duration::from_secs(2), now), expected, "{since:?} {now}");
+        }
     }
 
     #[test]
     fn a_server_is_live_while_its_lease_changes_despite_clock_skew() {
         let mut renewals = Renewals::default();
+        let mut now = Instant::now();
         let mut is_live = |renewed: &str| {
+            now += Duration::from_secs(60);
             let spec = json!({"renewTime": renewed, "leaseDurationSeconds": LIFETIME_S});
             let damaged = json!({"kind": "Lease", "metadata": {"namespace": NAMESPACE, "labels": {SERVER_LEASE: "true"}}});
-            !renewals.observe(&[lease(&spec), SERVERS.accept(Arc::new(damaged)).unwrap()]).is_empty()
+            !renewals.observe(&[lease(&spec), SERVERS.accept(Arc::new(damaged)).unwrap()], now).is_empty()
         };
         assert!((0..LIFETIME_S).all(|_| is_live("2999-01-01T00:00:00.000000Z")));
         assert!(!is_live("2999-01-01T00:00:00.000000Z"));

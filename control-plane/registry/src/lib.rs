@@ -20,7 +20,8 @@
 //! once. It is committed in a transaction that checks its revision and any other preconditions, such as that
 //! an address is free or that the writer is still the leader. On a conflict, the transaction returns the
 //! stored object and the write is retried against it. An error based on cached state is confirmed against
-//! fresh state before it is returned.
+//! fresh state before it is returned. The store may delay Lease renewals and the Events of nodes, so that they
+//! share a commit.
 //!
 //! # The life of a read
 //!

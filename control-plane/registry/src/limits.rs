@@ -154,11 +154,6 @@ pub const WRITE_ATTEMPTS_MAX: usize = 16;
 /// Maximum number of attempts for an apply or PUT that may create the object. More than two attempts are
 /// needed only if the object is deleted concurrently.
 pub const CREATE_ON_UPDATE_ATTEMPTS_MAX: usize = 4;
-/// Number of Leases at which node heartbeats start being batched. With fewer Leases, a batch would rarely
-/// contain more than one heartbeat.
-pub const HEARTBEAT_LEASES_MIN: usize = 500;
-/// Maximum batching delay for a node heartbeat. With 5,000 nodes, twenty heartbeats share a commit.
-pub const HEARTBEAT_TICK: Duration = Duration::from_millis(40);
 /// Maximum attempts to allocate an address or port under contention before the range is treated as exhausted.
 pub const CLAIM_ATTEMPTS_MAX: usize = 64;
 /// Maximum attempts to charge quotas that other servers update concurrently.

@@ -61,6 +61,7 @@ impl Reporter {
         for Profile { name, .. } in profiles {
             let (recorder, writer) =
                 Recorder::new(Client::new(Arc::clone(context.client.objects())), name, "");
+            let writer = writer.lingering(client::limits::EVENT_LINGER);
             tasks.spawn("scheduler events", writer.run(context.shutdown.clone()));
             events.insert(name.clone(), recorder);
         }

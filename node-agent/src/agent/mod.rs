@@ -41,6 +41,7 @@ use crate::{
     references::References,
     server::{LocalListener, Server, StreamHandler},
     shared::{HealthCheck, Isolate, Shared, WriteMetrics},
+    spec,
     sys::{Clock, Kernel, kernel},
 };
 
@@ -228,8 +229,7 @@ impl Agent {
         let (progress_recorder, progress_writer) =
             Recorder::new(client.clone(), "kubelet", &self.options.node_name);
         let reporter = report::Handle::default();
-        let pods = informers
-            .select::<Pod>(Selection::of_fields(&format!("spec.nodeName={}", self.options.node_name)));
+        let pods = informers.select::<Pod>(spec::on_node(&self.options.node_name));
         let runtime_name = self.runtime.version().await.map(|v| v.runtime_name).unwrap_or_default();
         let facts = self.host.facts(&self.options).await;
         let (devices, device_plugins) = device::Plugins::load(&self.options);
@@ -285,7 +285,7 @@ impl Agent {
         let parts: TaskSet = TaskSet::stopped_by(shutdown.clone());
         parts.spawn_essential_infallible(
             "events",
-            writer.lingering(limits::EVENT_LINGER).run(shutdown.clone()),
+            writer.lingering(client::limits::EVENT_LINGER).run(shutdown.clone()),
         );
         parts.spawn_essential_infallible("progress", progress_writer.run(shutdown.clone()));
         parts.spawn_essential_infallible("statuses", reporter.run(client, shutdown.clone()));
@@ -305,7 +305,7 @@ impl Agent {
         parts.spawn_essential_infallible("volumes", gc::volumes::run(Arc::clone(&shared), shutdown.clone()));
         #[cfg(target_os = "linux")]
         if let Some(engine) = self.volume_engine {
-            let own = Selection::of_fields(&format!("spec.nodeName={}", shared.options.node_name));
+            let own = spec::on_node(&shared.options.node_name);
             let tasks = informers.separate().select(own).usually_absent();
             parts.spawn_essential_infallible(
                 "volume tasks",

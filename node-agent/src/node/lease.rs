@@ -44,7 +44,7 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
         neighbors::run(prober.as_ref(), &assigned, &report).await;
     };
     let renewing = async {
-        let (mut is_owned, mut reports) = (false, report.subscribe());
+        let (mut is_owned, mut revision, mut reports) = (false, None, report.subscribe());
         let interval = shared.options.lease_interval;
         let mut backoff =
             timers::NODE_LEASE_RETRY.up_to(interval.min(timers::NODE_LEASE_RETRY.max())).backoff();
@@ -61,9 +61,12 @@ pub async fn run(shared: Arc<Shared>, prober: Option<Arc<dyn Prober>>, shutdown:
             let pause = match renewed {
                 Ok(lease) => {
                     assigned.send_replace(client::neighbors::assigned(&lease.metadata));
+                    let newest = client::refs::revision(&lease.metadata);
                     is_owned = lease.metadata.owner_references.is_some_and(|all| !all.is_empty());
                     backoff.reset();
-                    align_to_slot(until_next_beat(interval, started.elapsed()), shared.clock.now())
+                    let writes = revision.replace(newest).map(|before| newest.saturating_sub(before));
+                    let offset = slot_offset(&shared.options.node_name, writes);
+                    align_to_slot(until_next_beat(interval, started.elapsed()), shared.clock.now(), offset)
                 }
                 // After a timeout, try the next server at once.
                 Err(error) => {
@@ -88,13 +91,24 @@ fn until_next_beat(interval: Duration, took: Duration) -> Duration {
     interval.saturating_sub(remainder(took, interval))
 }
 
-/// Shortens `pause` so that it ends at a wall-clock multiple of [`limits::LEASE_SLOT`].
-fn align_to_slot(pause: Duration, now: jiff::Timestamp) -> Duration {
-    if pause <= limits::LEASE_SLOT {
+/// Returns the time from a [`limits::LEASE_TICK`] to the node's slot, given the number of `writes` to the cluster
+/// between the last two renewals. A small cluster needs only one commit per tick, but the renewals of a large
+/// one would delay other requests if they all arrived together.
+fn slot_offset(node: &str, writes: Option<u64>) -> Duration {
+    if writes.is_some_and(|writes| writes < limits::LEASE_SPREAD_WRITES_MIN) {
+        return Duration::ZERO;
+    }
+    limits::LEASE_TICK / limits::LEASE_SLOTS
+        * (node.bytes().map(u32::from).sum::<u32>() % limits::LEASE_SLOTS)
+}
+
+/// Shortens `pause` so that it ends `offset` after a wall-clock multiple of [`limits::LEASE_TICK`].
+fn align_to_slot(pause: Duration, now: jiff::Timestamp, offset: Duration) -> Duration {
+    if pause <= limits::LEASE_TICK {
         return pause;
     }
     let end = now.as_duration().unsigned_abs().saturating_add(pause);
-    pause.saturating_sub(remainder(end, limits::LEASE_SLOT))
+    pause.saturating_sub(remainder(end.saturating_sub(offset), limits::LEASE_TICK))
 }
 
 fn remainder(time: Duration, period: Duration) -> Duration {
@@ -165,7 +179,17 @@ mod tests {
     #[test]
     fn a_renewal_is_moved_to_the_start_of_its_slot() {
         let now = jiff::Timestamp::from_millisecond(1_700_000_000_030).unwrap();
-        let pause = |ms| align_to_slot(Duration::from_millis(ms), now).as_millis();
-        assert_eq!([10_400, 10_000, 9_970, 20].map(pause), [9_970, 9_970, 9_970, 20]);
+        let pause = |ms, offset_ms| {
+            align_to_slot(Duration::from_millis(ms), now, Duration::from_millis(offset_ms)).as_millis()
+        };
+        assert_eq!([11_400, 10_000, 9_970, 20].map(|ms| pause(ms, 0)), [9_970, 9_970, 9_970, 20]);
+        assert_eq!(pause(10_000, 500), 8_470);
+    }
+
+    #[test]
+    fn only_a_large_cluster_spreads_its_renewals() {
+        let offsets = |writes| ["n0", "n1", "n2", "n3"].map(|node| slot_offset(node, writes).as_millis());
+        assert_eq!(offsets(Some(1_030)), [0; 4]);
+        assert_eq!([offsets(Some(5_030)), offsets(None)], [[1_000, 1_500, 0, 500]; 2]);
     }
 }

@@ -41,7 +41,7 @@ pub(crate) fn frame(bytes: &[u8]) {
     }
     let _response = codec::decode_owned::<SnapshotAck>(&frame);
     if let Ok(request) = codec::decode::<Request<'_>>(&frame) {
-        let understood = request::Request::from_record(request.clone(), &frame);
+        let understood = request::Request::from_record(request.clone(), &frame, request::Urgency::Immediate);
         assert_eq!(understood.as_record(), request);
     }
     let _response = codec::decode::<Response<'_>>(&frame);

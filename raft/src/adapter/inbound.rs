@@ -20,7 +20,7 @@ use crate::limits;
 use crate::member::MemberId;
 use crate::network::{Chunks, Frames, PeerHandler, Replies};
 use crate::record;
-use crate::request::{self, Request};
+use crate::request::{self, Request, Urgency};
 use crate::snapshot::{Receiver, TemporaryImage};
 
 fn malformed(error: impl std::fmt::Display) -> Status {
@@ -140,10 +140,10 @@ impl PeerHandler for Inbound {
         Ok(encoded(&record::SnapshotAck { vote: convert::vote_record(&response.vote) }))
     }
 
-    fn forward(&self, from: MemberId, requests: Vec<Bytes>) -> Result<Replies, Status> {
+    fn forward(&self, from: MemberId, requests: Vec<Bytes>, urgency: Urgency) -> Result<Replies, Status> {
         let requests = requests.iter().map(|request| {
             let record = codec::decode(request).map_err(malformed)?;
-            Ok(Request::from_record(record, request))
+            Ok(Request::from_record(record, request, urgency))
         });
         let requests = requests.collect::<Result<Vec<_>, Status>>()?;
         // A removed member follows this leader until its election timeout, and must not accept writes that it

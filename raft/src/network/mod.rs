@@ -20,7 +20,7 @@ pub(crate) use identity::Identity;
 pub(crate) use incarnations::Incarnations;
 pub(crate) use peers::{CallContext, CallError, Lane, Peers};
 pub use service::Service;
-pub(crate) use service::{Chunks, Frames, OMIT_REPEATS, PeerHandler, Replies, WITHOUT_QUORUM};
+pub(crate) use service::{Chunks, DEFERRABLE, Frames, OMIT_REPEATS, PeerHandler, Replies, WITHOUT_QUORUM};
 pub(crate) use suspicion::{Suspect, Suspicion};
 
 /// PEM-encoded TLS credentials for peer connections.

@@ -19,12 +19,17 @@ use crate::limits;
 use crate::member::MemberId;
 use crate::metrics::Metrics;
 use crate::metrics::PeerMetrics;
+use crate::request::Urgency;
 
 /// Request metadata that asks an append stream to omit each response that equals the previous one.
 pub(crate) const OMIT_REPEATS: &str = "kontiki-omit-repeats";
 
 /// Request metadata that marks the heartbeats of a leader that has lost its quorum.
 pub(crate) const WITHOUT_QUORUM: &str = "kontiki-without-quorum";
+
+/// Request metadata that marks forwarded commands as [deferrable](Urgency::Deferrable). A leader of an earlier
+/// version ignores it, and appends them at once.
+pub(crate) const DEFERRABLE: &str = "kontiki-deferrable";
 
 /// A stream of append responses to a peer.
 pub(crate) type AppendResponses = Pin<Box<dyn Stream<Item = Result<Frame, Status>> + Send>>;
@@ -59,7 +64,7 @@ pub(crate) trait PeerHandler: Send + Sync + 'static {
     /// Receives a snapshot.
     async fn snapshot(&self, chunks: Chunks) -> Result<Bytes, Status>;
     /// Executes forwarded requests and responds in order.
-    fn forward(&self, from: MemberId, requests: Vec<Bytes>) -> Result<Replies, Status>;
+    fn forward(&self, from: MemberId, requests: Vec<Bytes>, urgency: Urgency) -> Result<Replies, Status>;
 }
 
 /// The gRPC service that handles requests from other members.
@@ -233,6 +238,8 @@ impl Peer for Service {
         request: Request<ForwardRequest>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
         let (sender, from) = self.admit(&request)?;
+        let is_deferrable = request.metadata().contains_key(DEFERRABLE);
+        let urgency = if is_deferrable { Urgency::Deferrable } else { Urgency::Immediate };
         let ForwardRequest { cluster_id, payloads } = request.into_inner();
         from.received(payloads.iter().map(Bytes::len).sum());
         if cluster_id != self.identity.cluster {
@@ -242,7 +249,8 @@ impl Peer for Service {
         if count > limit {
             return Err(Status::invalid_argument(format!("{count} requests in one message exceed {limit}")));
         }
-        let replies = self.handler.forward(sender, payloads)?.inspect(move |reply| from.sent(reply.len()));
+        let replies =
+            self.handler.forward(sender, payloads, urgency)?.inspect(move |reply| from.sent(reply.len()));
         let mut messages = batch_responses(replies.boxed()).peekable();
         // Wait for the first message, so that the headers share its packet and wake the peer only once.
         Pin::new(&mut messages).peek().await;

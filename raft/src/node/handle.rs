@@ -17,7 +17,7 @@ use crate::member::{Leadership, Member, MemberId, Proposed, Status};
 use crate::metrics::Metrics;
 use crate::options::Options;
 use crate::record::Patch;
-use crate::request::{Outcome, Refusal, Request};
+use crate::request::{Outcome, Refusal, Request, Urgency};
 use crate::routing::Router;
 use crate::routing::read_index::ReadQueue;
 use crate::state_machine::{LogIndex, Term};
@@ -93,6 +93,11 @@ impl Handle {
     /// A [retryable](Error::is_retryable) error means that the command was not proposed. [`Error::Unknown`]
     /// means that it may have been applied or may still be. Dropping the future does not cancel the command.
     pub async fn propose(&self, command: Bytes) -> Result<Proposed, Error> {
+        self.propose_with(command, Urgency::Immediate).await
+    }
+
+    /// Like [`propose`](Self::propose), with a choice of whether the command may wait for others.
+    pub async fn propose_with(&self, command: Bytes, urgency: Urgency) -> Result<Proposed, Error> {
         let (size, limit) = (command.len(), self.limits.command_bytes_max);
         if size > limit {
             return Err(Error::TooLarge { size, limit });
@@ -102,7 +107,7 @@ impl Handle {
         }
         let permit = self.proposals.try_acquire();
         let _permit = permit.map_err(|_| Error::Overloaded { what: "proposals" })?;
-        let outcome = self.execute(Request::Propose(command), self.limits.propose).await;
+        let outcome = self.execute(Request::Propose(command, urgency), self.limits.propose).await;
         match outcome.inspect_err(|_| self.metrics.proposal_failed())? {
             Outcome::Applied { id, response } => {
                 Ok(Proposed { index: LogIndex(id.index), term: Term(id.term), response })
@@ -112,6 +117,13 @@ impl Handle {
                 detail: "unexpected response type from the leader".into(),
             }),
         }
+    }
+
+    /// Sets a function that may add one command to the end of each batch that this member appends as the
+    /// leader. That command needs no sync of its own, and its outcome is not reported. The function must not
+    /// block. Only the first call has an effect.
+    pub fn set_batch_trailer(&self, trailer: impl Fn() -> Option<Bytes> + Send + Sync + 'static) {
+        self.router.group.proposals.set_trailer(Box::new(trailer));
     }
 
     /// Waits until the local state machine has applied every command that any member acknowledged before this

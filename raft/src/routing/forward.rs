@@ -1,7 +1,8 @@
 //! Forwards requests to the leader when this member is not the leader.
 //!
 //! Pending commands are batched into one message, without waiting for more to arrive. Other requests are sent
-//! individually, so that a read never waits for commands in the same batch.
+//! individually, so that a read never waits for commands in the same batch. For the same reason, deferrable
+//! commands do not share a message with immediate ones.
 
 use std::collections::VecDeque;
 
@@ -12,13 +13,14 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
+use tonic::metadata::MetadataValue;
 
 use crate::codec;
 use crate::limits;
 use crate::member::{Leadership, MemberId};
-use crate::network::{CallError, Lane, Peers};
+use crate::network::{CallError, DEFERRABLE, Lane, Peers};
 use crate::record::Response;
-use crate::request::Request;
+use crate::request::{Request, Urgency};
 
 type Reply = Result<Bytes, CallError>;
 
@@ -34,8 +36,8 @@ pub(crate) struct Forwarder {
 struct Forwarded {
     leader: MemberId,
     request: Bytes,
-    /// Whether the request may share a message with others.
-    is_batchable: bool,
+    /// The urgency of a command, or `None` for a request that needs its own message.
+    urgency: Option<Urgency>,
     until: Instant,
     reply: oneshot::Sender<Reply>,
 }
@@ -64,7 +66,7 @@ impl Forwarder {
         let forwarded = Forwarded {
             leader,
             request: codec::encode(&request.as_record()).into(),
-            is_batchable: matches!(request, Request::Propose(_)),
+            urgency: if let Request::Propose(_, urgency) = request { Some(*urgency) } else { None },
             until,
             reply,
         };
@@ -126,7 +128,7 @@ fn respond_all(completed: &mut VecDeque<(Forwarded, Bytes)>) {
 /// Requests that are sent in one message.
 struct Batch {
     leader: MemberId,
-    is_batchable: bool,
+    urgency: Option<Urgency>,
     bytes: usize,
     until: Instant,
     requests: VecDeque<Forwarded>,
@@ -134,15 +136,15 @@ struct Batch {
 
 impl Batch {
     fn of(first: Forwarded) -> Self {
-        let Forwarded { leader, is_batchable, until, .. } = first;
-        Self { leader, is_batchable, bytes: first.request.len(), until, requests: VecDeque::from([first]) }
+        let Forwarded { leader, urgency, until, .. } = first;
+        Self { leader, urgency, bytes: first.request.len(), until, requests: VecDeque::from([first]) }
     }
 
     /// Adds a request, or returns it as the error if it cannot join this batch.
     fn add(&mut self, next: Forwarded) -> Result<(), Forwarded> {
         let bytes = self.bytes + next.request.len();
         let fits = bytes <= limits::FORWARD_BYTES_MAX && self.requests.len() < limits::FORWARD_REQUESTS_MAX;
-        if !(fits && self.is_batchable && next.is_batchable && self.leader == next.leader) {
+        if !(fits && self.urgency.is_some() && self.urgency == next.urgency && self.leader == next.leader) {
             return Err(next);
         }
         self.bytes = bytes;
@@ -164,11 +166,11 @@ struct LeaderClient {
 impl LeaderClient {
     /// Sends a batch and delivers a result to each caller.
     async fn send(self, batch: Batch) {
-        let Batch { leader, until, mut requests, .. } = batch;
+        let Batch { leader, urgency, until, mut requests, .. } = batch;
         let mut completed = VecDeque::new();
         let failed = tokio::select! {
             biased;
-            ended = timeout_at(until, self.call(leader, &mut requests, &mut completed)) => match ended {
+            ended = timeout_at(until, self.call(leader, urgency, &mut requests, &mut completed)) => match ended {
                 Ok(Ok(())) => CallError::Lost("the leader closed the stream with responses outstanding".into()),
                 Ok(Err(failed)) => failed,
                 Err(_) => CallError::Lost(format!("timed out waiting for member {leader}")),
@@ -192,6 +194,7 @@ impl LeaderClient {
     async fn call(
         &self,
         leader: MemberId,
+        urgency: Option<Urgency>,
         requests: &mut VecDeque<Forwarded>,
         completed: &mut VecDeque<(Forwarded, Bytes)>,
     ) -> Result<(), CallError> {
@@ -204,7 +207,10 @@ impl LeaderClient {
         let mut client = self.peers.client(leader, lane)?;
         let peer_metrics = self.peers.metrics().peer(leader);
         peer_metrics.sent(bytes);
-        let request = self.peers.request(leader, ForwardRequest { cluster_id, payloads });
+        let mut request = self.peers.request(leader, ForwardRequest { cluster_id, payloads });
+        if urgency == Some(Urgency::Deferrable) {
+            request.metadata_mut().insert(DEFERRABLE, MetadataValue::from_static("true"));
+        }
         let mut responses = client.forward(request).await?.into_inner();
         // The leader has received the requests, so any later failure leaves their outcome unknown.
         let lost = |status: Status| CallError::Lost(format!("{}: {}", status.code(), status.message()));
@@ -250,30 +256,33 @@ impl LeaderClient {
 mod tests {
     use super::*;
 
-    fn forwarded(leader: u64, bytes: usize, is_batchable: bool) -> Forwarded {
+    const COMMAND: Option<Urgency> = Some(Urgency::Immediate);
+
+    fn forwarded(leader: u64, bytes: usize, urgency: Option<Urgency>) -> Forwarded {
         let (reply, _replied) = oneshot::channel();
         let request = Bytes::from(vec![0; bytes]);
-        Forwarded { leader: MemberId(leader), request, is_batchable, until: Instant::now(), reply }
+        Forwarded { leader: MemberId(leader), request, urgency, until: Instant::now(), reply }
     }
 
     #[test]
     fn only_commands_for_one_leader_share_a_message() {
-        let mut batch = Batch::of(forwarded(1, 9, true));
-        assert!(batch.add(forwarded(1, 9, true)).is_ok());
-        assert!(batch.add(forwarded(2, 9, true)).is_err(), "another leader");
-        assert!(batch.add(forwarded(1, 9, false)).is_err(), "a read");
+        let mut batch = Batch::of(forwarded(1, 9, COMMAND));
+        assert!(batch.add(forwarded(1, 9, COMMAND)).is_ok());
+        assert!(batch.add(forwarded(2, 9, COMMAND)).is_err(), "another leader");
+        assert!(batch.add(forwarded(1, 9, None)).is_err(), "a read");
+        assert!(batch.add(forwarded(1, 9, Some(Urgency::Deferrable))).is_err(), "a deferrable command");
         assert_eq!((batch.requests.len(), batch.bytes), (2, 18));
-        let mut read = Batch::of(forwarded(1, 9, false));
-        assert!(read.add(forwarded(1, 9, true)).is_err());
+        let mut read = Batch::of(forwarded(1, 9, None));
+        assert!(read.add(forwarded(1, 9, COMMAND)).is_err());
     }
 
     #[test]
     fn a_message_is_bounded_by_bytes_and_requests_but_takes_the_largest_command() {
-        let mut batch = Batch::of(forwarded(1, limits::FORWARD_BYTES_MAX, true));
-        assert!(batch.add(forwarded(1, 1, true)).is_err());
-        let mut batch = Batch::of(forwarded(1, 0, true));
+        let mut batch = Batch::of(forwarded(1, limits::FORWARD_BYTES_MAX, COMMAND));
+        assert!(batch.add(forwarded(1, 1, COMMAND)).is_err());
+        let mut batch = Batch::of(forwarded(1, 0, COMMAND));
         let taken =
-            std::iter::repeat_with(|| batch.add(forwarded(1, 0, true))).take_while(Result::is_ok).count();
+            std::iter::repeat_with(|| batch.add(forwarded(1, 0, COMMAND))).take_while(Result::is_ok).count();
         assert_eq!(taken + 1, limits::FORWARD_REQUESTS_MAX);
     }
 }

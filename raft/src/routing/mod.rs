@@ -55,7 +55,7 @@ impl From<Refusal> for Failed {
 fn outcome_lost(request: &Request, detail: String) -> Failed {
     match request {
         Request::ReadIndex => Failed::Retryable(Error::ReadNotConfirmed { detail }),
-        Request::Propose(_) => Failed::Final(Error::Unknown { action: "proposing a command", detail }),
+        Request::Propose(..) => Failed::Final(Error::Unknown { action: "proposing a command", detail }),
         Request::AddLearner(..)
         | Request::Promote(_)
         | Request::Remove(_)

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use kontiki_raft::{Error, LogIndex, MemberId, Node, Options, PeerTls};
+use kontiki_raft::{Error, LogIndex, MemberId, Node, Options, PeerTls, Urgency};
 use support::Fault::{Fails, Panics};
 use support::{Cluster, command, wait_for};
 use tokio::io::AsyncReadExt;
@@ -47,6 +47,21 @@ async fn any_member_takes_proposals_and_any_member_reads_them() {
             "a read misses an acknowledged write (S4)"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deferrable_command_waits_on_the_leader_and_its_batch_ends_with_the_trailer() {
+    let cluster = Cluster::on_simulated_disks(3).await;
+    let leader = cluster.leader().await;
+    cluster.handle(leader).set_batch_trailer(|| Some(command(0)));
+    let mut longest = Duration::ZERO;
+    for number in 1..=3 {
+        let begin = Instant::now();
+        cluster.handle(leader % 3 + 1).propose_with(command(number), Urgency::Deferrable).await.unwrap();
+        longest = longest.max(begin.elapsed());
+    }
+    assert!(longest >= Duration::from_millis(50), "{longest:?}");
+    assert_eq!(cluster.read(leader).await[..5], [1, 0, 2, 0, 3].map(command));
 }
 
 #[tokio::test(flavor = "multi_thread")]

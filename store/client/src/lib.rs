@@ -421,6 +421,16 @@ pub trait Kv: Send + Sync + 'static {
         self.txn(txn).await
     }
 
+    /// Runs a transaction whose latency does not matter. The store may delay it by up to 200 ms, so that it shares
+    /// a commit with others.
+    #[doc(hidden)]
+    async fn txn_deferrable(&self, txn: Txn, author: Option<past::Author>) -> Result<TxnResult, Error> {
+        match author {
+            Some(author) => self.txn_by(txn, author).await,
+            None => self.txn(txn).await,
+        }
+    }
+
     /// Returns the store's history API, or `None` if it retains nothing from before the last compaction.
     fn past(&self) -> Option<&dyn past::Past> {
         None

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use raft::Urgency;
 use store_client::{Denial, Error, KeyRange, Outage};
 use tokio::time::Instant;
 
@@ -130,7 +131,7 @@ impl<'a> Auth<'a> {
             let random = token::random();
             let (user, revision) = (name.to_owned(), state.revision);
             let issue = Command::Auth(Change::TokenIssue { user, revision, token: token::id(&random) });
-            match self.member.acting_for(Caller::Trusted).propose_once(&issue).await {
+            match self.member.acting_for(Caller::Trusted).propose_once(&issue, Urgency::Immediate).await {
                 Ok((_, issued)) => return Ok(token::text(&random, issued)),
                 // Users or roles have changed, so retry in case the password changed too.
                 Err(Error::Denied(Denial::OldRevision)) => wait_for_change(self.member, before).await,
@@ -148,7 +149,7 @@ impl<'a> Auth<'a> {
         }
         let expire =
             Command::Auth(Change::TokensExpire { term: self.member.leadership_now().term.0, tokens });
-        self.member.acting_for(Caller::Trusted).propose_once(&expire).await.map(drop)
+        self.member.acting_for(Caller::Trusted).propose_once(&expire, Urgency::Immediate).await.map(drop)
     }
 
     /// Hashes a password. Deliberately slow, so only root may request it.

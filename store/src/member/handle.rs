@@ -74,7 +74,7 @@ pub(super) struct Shared {
     pub(super) maintenance: maintenance::State,
     pub(super) disk_space: DiskSpace,
     pub(super) findings: Findings,
-    pub(super) time_permit: time_record::Permit,
+    pub(super) time_permit: Arc<time_record::Permit>,
     diffs: Arc<Semaphore>,
     /// The server's runtime. A caller's runtime may stop or sit idle while its sessions still exist.
     pub(super) runtime: tokio::runtime::Handle,
@@ -114,6 +114,7 @@ impl Handle {
         machine.metrics().set_slow_apply_threshold(warn_apply);
         let shared = Shared {
             identity,
+            time_permit: time_record::Permit::attached_to(&raft, Arc::clone(&clock)),
             clock,
             dial,
             leadership: raft.leadership(),
@@ -128,7 +129,6 @@ impl Handle {
             maintenance: maintenance::State::default(),
             disk_space: DiskSpace::default(),
             findings: Findings::default(),
-            time_permit: time_record::Permit::default(),
             diffs: Arc::new(Semaphore::new(DIFFS_MAX)),
             runtime: tokio::runtime::Handle::current(),
             draining: stop.child_token(),

@@ -6,6 +6,7 @@
 
 use async_trait::async_trait;
 use futures::{StreamExt as _, stream};
+use raft::Urgency;
 use store_client::past::{Author, Past};
 use store_client::{
     Error, KeyRange, Kv, Lease, LeaseId, Op, Outage, Range, RangeResult, Revision, Txn, TxnResult, Watch,
@@ -45,12 +46,15 @@ impl Kv for Handle {
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnResult, Error> {
-        self.run_txn(txn, None).await
+        self.run_txn(txn, None, Urgency::Immediate).await
     }
 
     async fn txn_by(&self, txn: Txn, author: Author) -> Result<TxnResult, Error> {
-        validate::author(&author)?;
-        self.run_txn(txn, Some(author)).await
+        self.run_txn(txn, Some(author), Urgency::Immediate).await
+    }
+
+    async fn txn_deferrable(&self, txn: Txn, author: Option<Author>) -> Result<TxnResult, Error> {
+        self.run_txn(txn, author, Urgency::Deferrable).await
     }
 
     fn past(&self) -> Option<&dyn Past> {
@@ -118,7 +122,8 @@ impl Handle {
         }))
     }
 
-    async fn run_txn(&self, txn: Txn, author: Option<Author>) -> Result<TxnResult, Error> {
+    async fn run_txn(&self, txn: Txn, author: Option<Author>, urgency: Urgency) -> Result<TxnResult, Error> {
+        author.as_ref().map_or(Ok(()), validate::author)?;
         validate::txn(&txn)?;
         if txn.is_read_only() {
             // Boxed so that this large future does not inflate the future of every write.
@@ -131,12 +136,7 @@ impl Handle {
             Some(author) => Command::TxnBy(txn, author),
             None => Command::Txn(txn),
         };
-        let write = std::pin::pin!(self.propose(&command));
-        let response = match self.time_for_write() {
-            Some(unix_ms) => tokio::join!(write, Box::pin(self.record_time(unix_ms))).0,
-            None => write.await,
-        };
-        match response? {
+        match self.propose_with(&command, urgency).await? {
             Response::Txn(result) => Ok(result),
             other => Err(unexpected(&other)),
         }

@@ -3,6 +3,7 @@
 
 use std::pin::pin;
 
+use raft::Urgency;
 use store_client::{Error, Outage, Revision};
 
 use super::Handle;
@@ -21,21 +22,29 @@ pub(crate) const LEADER_CHANGED: &str = "request timed out, possibly due to prev
 impl Handle {
     /// Proposes a command and returns its response.
     pub(crate) async fn propose(&self, command: &Command) -> Result<Response, Error> {
+        self.propose_with(command, Urgency::Immediate).await
+    }
+
+    pub(super) async fn propose_with(&self, command: &Command, urgency: Urgency) -> Result<Response, Error> {
         let outcome = match self.caller() {
-            Caller::Trusted | Caller::Anonymous => self.propose_once(command).await,
+            Caller::Trusted | Caller::Anonymous => self.propose_once(command, urgency).await,
             // Box this large future, so that proposals from trusted and anonymous callers do not pay for its
             // size.
-            Caller::User(_) => Box::pin(self.propose_as_user(command)).await,
+            Caller::User(_) => Box::pin(self.propose_as_user(command, urgency)).await,
         };
         outcome.map(|(response, _)| response)
     }
 
-    async fn propose_as_user(&self, command: &Command) -> Result<(Response, u64), Error> {
-        retry_if_auth_changes!(self, |member| member.propose_once(command).await)
+    async fn propose_as_user(&self, command: &Command, urgency: Urgency) -> Result<(Response, u64), Error> {
+        retry_if_auth_changes!(self, |member| member.propose_once(command, urgency).await)
     }
 
     /// Proposes a command without retrying. Returns its response and log index.
-    pub(super) async fn propose_once(&self, command: &Command) -> Result<(Response, u64), Error> {
+    pub(super) async fn propose_once(
+        &self,
+        command: &Command,
+        urgency: Urgency,
+    ) -> Result<(Response, u64), Error> {
         self.check_running()?;
         if command.changes_data() && self.maintenance().is_cluster_corrupt() {
             self.maintenance().refresh_alarms().await;
@@ -50,7 +59,7 @@ impl Handle {
         #[cfg(test)]
         self.shared.faults.write(self, command, &bytes).await?;
         let before = self.leadership_now().leader;
-        let proposing = pin!(self.shared.raft.propose(bytes));
+        let proposing = pin!(self.shared.raft.propose_with(bytes, urgency));
         let proposed = timed(Stage::Propose, proposing).await.map_err(|error| {
             if matches!(error, raft::Error::NoSpace) {
                 self.shared.disk_space.check_soon();

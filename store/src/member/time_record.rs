@@ -1,15 +1,16 @@
-//! Lets a write in an idle single-member cluster share its fsync with its [time record](crate::mvcc::times).
+//! Lets a [time record](crate::mvcc::times) share the fsync of the writes that it dates.
 //!
 //! Otherwise the periodic task would propose the time record up to a second later, doubling the fsyncs of an
-//! idle store. The task remains the fallback if a write's time record is lost or is ordered before the write.
+//! idle store. The task remains the fallback for later writes, and if a time record is lost.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use super::Handle;
-use crate::auth::Caller;
+use crate::clock::Clock;
 use crate::machine::command::Command;
 
-/// A single-use permit that lets a write also record the wall-clock time of its revision.
+/// A single-use permit that lets the leader end a batch of writes with a time record.
 #[derive(Default)]
 pub(super) struct Permit {
     /// A clock reading in Unix milliseconds that is not behind the recorded revision times, or 0 if no permit
@@ -20,14 +21,32 @@ pub(super) struct Permit {
 }
 
 impl Permit {
+    /// Creates the permit that decides which of the batches of `raft` get a time record.
+    pub(super) fn attached_to(raft: &raft::Handle, clock: Clock) -> Arc<Self> {
+        let permit = Arc::new(Self::default());
+        let shared = Arc::clone(&permit);
+        raft.set_batch_trailer(move || {
+            let (verified, now) = (shared.take()?, clock());
+            // Round up so that a read as of an earlier instant in this millisecond does not see the writes.
+            let unix_ms = (now >= verified).then_some(now.saturating_add(1))?;
+            Command::RecordTime { unix_ms }.encode().ok()
+        });
+        permit
+    }
+
     /// Grants the permit. The caller has verified that `unix_ms` is not behind the recorded times.
     ///
-    /// The permit allows one write to propose a time record. At most one permit is granted per revision.
+    /// The permit allows one time record. At most one permit is granted per revision.
     /// Otherwise, no-op writes would keep adding time records that compaction cannot remove.
     pub(super) fn grant(&self, revision: i64, unix_ms: u64) {
         if self.revision.swap(revision, Ordering::Relaxed) != revision {
             self.unix_ms.store(unix_ms, Ordering::Relaxed);
         }
+    }
+
+    /// Revokes the permit, because another leader may record later times.
+    pub(super) fn revoke(&self) {
+        self.unix_ms.store(0, Ordering::Relaxed);
     }
 
     fn take(&self) -> Option<u64> {
@@ -38,15 +57,6 @@ impl Permit {
 }
 
 impl Handle {
-    /// Returns the timestamp to record for a write that starts now, if any.
-    pub(super) fn time_for_write(&self) -> Option<u64> {
-        let verified = self.shared.time_permit.take()?;
-        let now = self.unix_ms();
-        let applies = matches!(self.caller(), Caller::Trusted) && self.raft().is_whole_group();
-        // Round up so that a read as of an earlier instant in this millisecond does not see the write.
-        (applies && now >= verified).then_some(now.saturating_add(1))
-    }
-
     /// Proposes a record that associates the current revision with `unix_ms`.
     pub(super) async fn record_time(&self, unix_ms: u64) {
         if let Err(error) = self.propose(&Command::RecordTime { unix_ms }).await {

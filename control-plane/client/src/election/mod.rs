@@ -421,7 +421,9 @@ impl Lock {
     ) {
         let mut has_failed = false;
         loop {
-            let due = Instant::now() + if has_failed { self.options.retry / 2 } else { self.options.retry };
+            let retry = self.options.retry;
+            let due =
+                Instant::now() + if has_failed { retry / 2 } else { clock::until_tick(clock::now(), retry) };
             tokio::time::sleep_until(due).await;
             let revision = refs::revision(&lease.metadata);
             // Only a renewal can withdraw a report of starvation.

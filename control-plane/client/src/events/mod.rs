@@ -17,9 +17,10 @@ use std::{
 
 use api::objects::Write;
 use async_recursion::async_recursion as boxed;
+use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Event, ObjectReference};
 use serde_json::json;
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -164,7 +165,7 @@ impl Recorder {
 const TRIES_MAX: u32 = 4;
 
 impl Writer {
-    /// Sets how long to wait for more events before sending a batch.
+    /// Sets how long to wait for more events before sending a batch that is not full.
     #[must_use]
     pub fn lingering(self, linger: Duration) -> Self {
         Self { linger, ..self }
@@ -184,11 +185,17 @@ impl Writer {
                 let Some(report) = report else { break };
                 let mut batch = Vec::new();
                 self.observe(&report, &mut batch);
-                if !self.linger.is_zero() && self.reports.len() < limits::EVENT_BATCH_MAX {
-                    shutdown.run_until_cancelled(tokio::time::sleep(self.linger)).await;
-                }
+                let until = Instant::now() + self.linger;
                 for _ in 1..limits::EVENT_BATCH_MAX {
-                    let Ok(report) = self.reports.try_recv() else { break };
+                    if self.linger.is_zero() && self.reports.is_empty() {
+                        break;
+                    }
+                    let report = tokio::select! {
+                        biased;
+                        Some(report) = self.reports.recv() => report,
+                        () = shutdown.cancelled() => break,
+                        () = tokio::time::sleep_until(until) => break,
+                    };
                     self.observe(&report, &mut batch);
                 }
                 Box::pin(self.write_batch(batch)).await;
@@ -220,7 +227,7 @@ impl Writer {
         batch.push(outcome);
     }
 
-    /// Creates new events in one batch call. Repeats and retries are written individually.
+    /// Creates new events in one batch call. Repeats and retries are written individually, but concurrently.
     async fn write_batch(&self, batch: Vec<Outcome>) {
         let (mut writes, mut batched, mut rest) = (Vec::new(), Vec::new(), Vec::new());
         for outcome in batch {
@@ -248,9 +255,8 @@ impl Writer {
         if !batched.is_empty() {
             tokio::time::sleep(retry::REQUEST.delay(1)).await;
         }
-        for outcome in batched.into_iter().chain(rest) {
-            self.write(outcome).await;
-        }
+        // A batch has each event only once, so these writes do not conflict.
+        join_all(batched.into_iter().chain(rest).map(|outcome| self.write(outcome))).await;
     }
 
     async fn write(&self, outcome: Outcome) {
@@ -343,6 +349,19 @@ mod tests {
         let events = client.namespaced::<Event>("ns").list().await.unwrap();
         assert_eq!(events.iter().filter_map(|event| event.count).sum::<i32>(), 4);
         assert_eq!((events.len(), objects.revision() - before), (3, 3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_batch_does_not_linger() {
+        let client = Client::new(Arc::new(fake::Objects::new()));
+        let (recorder, writer) = Recorder::new(client.clone(), "tester", "");
+        tokio::spawn(writer.lingering(Duration::from_secs(60)).run(CancellationToken::new()));
+        for number in 0..limits::EVENT_BATCH_MAX {
+            let pod = json!({"metadata": {"name": format!("p{number}"), "namespace": "ns"}});
+            recorder.normal(&serde_json::from_value::<Pod>(pod).unwrap(), "Scheduled", "text");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        assert_eq!(client.namespaced::<Event>("ns").list().await.unwrap().len(), limits::EVENT_BATCH_MAX);
     }
 
     #[tokio::test(start_paused = true)]

@@ -127,7 +127,9 @@ impl Context {
     /// Creates an event recorder with `component` as the source.
     pub fn recorder(&self, component: &str) -> Recorder {
         let (recorder, writer) = Recorder::new(self.client.clone(), component, "");
-        self.spawn_task(writer.run(self.shutdown.clone()).map(Ok).boxed());
+        self.spawn_task(
+            writer.lingering(crate::limits::EVENT_LINGER).run(self.shutdown.clone()).map(Ok).boxed(),
+        );
         recorder
     }
 

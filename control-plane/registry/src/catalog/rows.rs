@@ -4,9 +4,9 @@ use api::KubernetesVersion;
 
 use super::WriteRule::{
     self, AnnotationGeneration, AnyFinalizer, AnyLaterPrefix, ConditionalUpdate, CreateOnUpdate,
-    DeletesEndpoints, FixedGeneration, Generation, Heartbeats, KeepsSystemObjects, LabelGeneration,
-    LateGeneration, NoPropagation, ParsedWhole, Posts, RecordsAllocations, Registration, ReturnsDeleted,
-    StatusKeepsLabels, StatusKeepsOwners, StatusOnly, UnownedSpec,
+    DeletesEndpoints, FixedGeneration, Generation, Heartbeats, Informational, KeepsSystemObjects,
+    LabelGeneration, LateGeneration, NoPropagation, ParsedWhole, Posts, RecordsAllocations, Registration,
+    ReturnsDeleted, StatusKeepsLabels, StatusKeepsOwners, StatusOnly, UnownedSpec,
 };
 use super::{Action, Review, ServedBy};
 use crate::strategy::{
@@ -208,7 +208,7 @@ pub(super) static ROWS: &[Row] = &[
     namespaced("", "v1", "Event", "events")
         .strategy(&event::Event { is_strict: false })
         .short(&["ev"])
-        .rules(&[CreateOnUpdate, NoPropagation, AnyFinalizer]),
+        .rules(&[CreateOnUpdate, NoPropagation, AnyFinalizer, Informational]),
     namespaced("", "v1", "LimitRange", "limitranges")
         .strategy(&limit_range::LimitRange)
         .short(&["limits"])
@@ -332,7 +332,7 @@ pub(super) static ROWS: &[Row] = &[
         .strategy(&event::Event { is_strict: true })
         .short(&["ev"])
         .stored_as("", "v1")
-        .rules(&[CreateOnUpdate, NoPropagation, AnyLaterPrefix]),
+        .rules(&[CreateOnUpdate, NoPropagation, AnyLaterPrefix, Informational]),
     cluster("authentication.k8s.io", "v1", "SelfSubjectReview", "selfsubjectreviews")
         .review(Review::SelfSubject),
     cluster("authentication.k8s.io", "v1", "TokenReview", "tokenreviews").review(Review::Token),

@@ -44,8 +44,10 @@ pub(crate) enum WriteRule {
     StatusKeepsOwners,
     /// Only a create sets the spec, and no field manager owns it.
     UnownedSpec,
-    /// Updates by nodes are heartbeats, which a large cluster batches.
+    /// Renewals by nodes and by the control plane are heartbeats, which the store may delay.
     Heartbeats,
+    /// No component acts on the objects, so the store may delay those that nodes write.
+    Informational,
     /// A create by a node takes over the placeholder that reserves its name.
     Registration,
     /// Admission measures the size of the object, so no part of it may stay unparsed.

@@ -63,8 +63,14 @@ pub(crate) trait Commit: Send + Sync {
     async fn delete(&self, key: Bytes, expected: i64, side: TxnExtras) -> Result<Outcome, Status>;
 }
 
-/// Commits writes to the store, recording the author if given.
-pub(crate) struct Live<'a>(pub(crate) &'a Storage, pub(crate) Option<&'a Caller>);
+/// Commits writes to the store.
+pub(crate) struct Live<'a> {
+    pub(crate) storage: &'a Storage,
+    /// The author to record, if history is enabled.
+    pub(crate) author: Option<&'a Caller>,
+    /// Whether the store may delay the write to commit it with others.
+    pub(crate) is_deferrable: bool,
+}
 
 /// Checks a dry-run write's conditions without committing it.
 pub(crate) struct Dry<'a>(pub(crate) &'a Storage);
@@ -104,11 +110,12 @@ impl Live<'_> {
         let mut success = vec![op];
         success.extend(side.ops);
         let txn = Txn { compare, success, failure: vec![Op::get(key)] };
-        let write = match self.1 {
-            Some(caller) => self.0.kv.txn_by(txn, author::of(caller)),
-            None => self.0.kv.txn(txn),
+        let write = match self.author.map(author::of) {
+            author if self.is_deferrable => self.storage.kv.txn_deferrable(txn, author),
+            Some(author) => self.storage.kv.txn_by(txn, author),
+            None => self.storage.kv.txn(txn),
         };
-        let response = self.0.request(write).await?;
+        let response = self.storage.request(write).await?;
         if response.succeeded {
             return Ok(Outcome::Done { revision: response.revision.0, stored });
         }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::{
-    Core,
+    Core, deferral,
     facet::{self, Facet},
     fence, list_limits, metadata, quota, scale,
     versions::OtherVersions,
@@ -423,7 +423,8 @@ impl Write<'_> {
             new: admitted.object(),
             now: self.now.parse().map_err(Status::internal)?,
         };
-        let writer = self.core.writer(self.caller, self.options.dry_run);
+        let is_deferrable = deferral::is_deferrable(self.caller, self.row, old, admitted.object());
+        let writer = self.core.writer(self.caller, self.options.dry_run, is_deferrable);
         let write = |cost| async {
             // Read the leader election Lease only after the webhooks and the wait for the namespace's quotas.
             // Otherwise a delay longer than the Lease renewal interval would make every attempt fail.
@@ -464,7 +465,8 @@ impl Write<'_> {
         let side = self.core.release(self.row, old).await?;
         let side = side.and(fence::txn_extras(self.core, self.options.fence.as_ref(), retry).await?);
         let key = self.key(old)?;
-        let outcome = self.core.writer(self.caller, self.options.dry_run).delete(key, expected, side).await?;
+        let outcome =
+            self.core.writer(self.caller, self.options.dry_run, false).delete(key, expected, side).await?;
         self.core.request_repair(self.row);
         let is_removed = matches!(outcome, Outcome::Done { .. }) && !self.options.dry_run;
         if is_removed && self.row.has(WriteRule::DeletesEndpoints) {

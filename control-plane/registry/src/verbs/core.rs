@@ -142,9 +142,18 @@ impl Core {
     }
 
     /// Returns the committer for a real or dry-run write.
-    pub(crate) fn writer<'a>(&'a self, caller: &'a Caller, dry_run: bool) -> Box<dyn Commit + 'a> {
+    pub(crate) fn writer<'a>(
+        &'a self,
+        caller: &'a Caller,
+        dry_run: bool,
+        is_deferrable: bool,
+    ) -> Box<dyn Commit + 'a> {
         let author = self.options.history.enabled.then_some(caller);
-        if dry_run { Box::new(Dry(&self.storage)) } else { Box::new(Live(&self.storage, author)) }
+        if dry_run {
+            Box::new(Dry(&self.storage))
+        } else {
+            Box::new(Live { storage: &self.storage, author, is_deferrable })
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use super::{
     attempts::{self, Attempt, until_written},
     commit::Write,
     facet::Facet,
-    heartbeats, metadata,
+    metadata,
 };
 use crate::{
     Resource,
@@ -92,7 +92,6 @@ impl Modify<'_> {
         reads: Reads,
         propose: impl FnMut(&Value) -> Result<Proposal, Status> + Send,
     ) -> Result<Option<Written>, Status> {
-        heartbeats::wait_for_batch(self.call.core, self.call.caller, self.row).await;
         let mut change = Change { of: *self, propose, reads, admission_warnings: Warnings::default() };
         until_written(self.call.core, self.row, self.call.target, &mut change).await
     }

@@ -42,7 +42,7 @@ pub(super) async fn delete(
     let found = core.storage.query(core.storage.kv.range(read)).await?;
     let revision = found.kvs.first().ok_or_else(|| Status::not_found(&resource, name))?.mod_revision.0;
     let side = fence::txn_extras(core, options.fence.as_ref(), true).await?;
-    match core.writer(caller, options.dry_run).delete(key, revision, side).await? {
+    match core.writer(caller, options.dry_run, false).delete(key, revision, side).await? {
         Outcome::Done { .. } => Ok(Deletion {
             deleted: Deleted::Gone(Status::success(&resource, name, "")),
             warnings: Vec::new(),

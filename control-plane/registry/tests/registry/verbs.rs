@@ -7,7 +7,7 @@ use store_client::{KeyRange, Kv as _, Range};
 
 use crate::{
     custom::{boat, boats, definitions},
-    support::{World, as_node, at, bare, config_map, deployment, until, world},
+    support::{World, at, bare, config_map, deployment, until, world},
 };
 
 #[tokio::test]
@@ -328,30 +328,6 @@ async fn events_are_selectable_by_reporter_in_both_api_groups() {
     assert_eq!(found("", "source=other").await, 0);
     assert_eq!(found("events.k8s.io", "reportingController=tester,regarding.name=p").await, 1);
     assert_eq!(found("events.k8s.io", "regarding.name=q").await, 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn the_heartbeats_of_a_large_cluster_are_written_together() {
-    use registry::limits::{HEARTBEAT_LEASES_MIN, HEARTBEAT_TICK};
-    use tokio::time::{Instant, sleep};
-
-    let world = world().await;
-    world.create("namespaces", json!({"metadata": {"name": "kube-node-lease"}})).await.unwrap();
-    let lease =
-        |name: &str| api::objects::Target::new(crate::support::gvr("leases"), "kube-node-lease", name);
-    for n in 0..=HEARTBEAT_LEASES_MIN {
-        world.create_at(&lease(""), json!({"metadata": {"name": format!("n{n}")}})).await.unwrap();
-    }
-    let renew = async |name: &str, delay| {
-        sleep(delay).await;
-        let patch = registry::PatchBody::Merge(json!({"spec": {"holderIdentity": name}}));
-        world.registry.patch(&as_node(name), &lease(name), patch, &Default::default()).await.unwrap();
-        Instant::now()
-    };
-    let tick = renew("n0", HEARTBEAT_TICK).await;
-    let (first, second) = tokio::join!(renew("n1", HEARTBEAT_TICK / 4), renew("n2", HEARTBEAT_TICK / 2));
-    assert_eq!(first, second);
-    assert!(first - tick < HEARTBEAT_TICK + HEARTBEAT_TICK / 4);
 }
 
 #[tokio::test]

@@ -53,7 +53,7 @@ use crate::request::{Outcome, Refusal, Request};
 /// The local member's Raft instance and its components.
 pub(crate) struct Group {
     pub(crate) consensus: Consensus,
-    proposals: Proposals,
+    pub(crate) proposals: Proposals,
     pub(crate) reads: Reads,
     pub(crate) membership: Membership,
     pub(crate) leadership: Leadership,
@@ -146,7 +146,7 @@ impl Group {
             return Err(Refusal::NotLeader(None));
         }
         match request {
-            Request::Propose(command) => self.proposals.propose(command).await,
+            Request::Propose(command, urgency) => self.proposals.propose(command, urgency).await,
             // Box the remaining futures so that they do not inflate the size of every proposal's future.
             Request::ReadIndex => Box::pin(self.reads.read_index()).await,
             Request::AddLearner(id, member) => Box::pin(self.membership.add_learner(id, member, None)).await,

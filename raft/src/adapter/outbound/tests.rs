@@ -73,7 +73,7 @@ impl PeerHandler for Echo {
         Ok(Bytes::new())
     }
 
-    fn forward(&self, _: MemberId, requests: Vec<Bytes>) -> Result<Replies, Status> {
+    fn forward(&self, _: MemberId, requests: Vec<Bytes>, _: crate::Urgency) -> Result<Replies, Status> {
         if requests.iter().any(Bytes::is_empty) {
             return Ok(stream::pending().boxed());
         }
@@ -226,6 +226,9 @@ async fn a_large_forwarded_command_crosses_a_link_that_delays_pings() {
     let (leadership, applied) = (watch::Sender::new(crate::Leadership::default()), watch::Sender::new(0));
     let (forwarder, worker) = forwarding(peers, leadership.subscribe(), applied.subscribe());
     tokio::spawn(worker.run(CancellationToken::new()));
-    let command = crate::request::Request::Propose(vec![0; limits::BULK_APPEND_BYTES_MIN].into());
+    let command = crate::request::Request::Propose(
+        vec![0; limits::BULK_APPEND_BYTES_MIN].into(),
+        crate::Urgency::Immediate,
+    );
     forwarder.forward(PEER.member, &command, Instant::now() + Duration::from_secs(60)).await.unwrap();
 }

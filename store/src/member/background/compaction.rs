@@ -57,6 +57,7 @@ pub async fn compact_by_age(member: Handle) -> Result<(), Error> {
         })
         .await?;
         if !member.leadership_now().is_self {
+            member.shared.time_permit.revoke();
             behind_for = Duration::ZERO;
             continue;
         }

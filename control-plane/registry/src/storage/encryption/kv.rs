@@ -159,6 +159,14 @@ impl Kv for Encrypted {
         Ok(response)
     }
 
+    async fn txn_deferrable(&self, mut txn: Txn, author: Option<Author>) -> Result<TxnResult, Error> {
+        self.seal(&mut txn.success).await?;
+        self.seal(&mut txn.failure).await?;
+        let mut response = self.inner.txn_deferrable(txn, author).await?;
+        self.open(&mut response.results).await?;
+        Ok(response)
+    }
+
     async fn watch(&self, watch: Watch) -> Result<WatchStream, Error> {
         let encryption = self.encryption.clone();
         let messages = self.inner.watch(watch).await?;
