@@ -378,6 +378,9 @@ pub const SERVER_UNVERIFIED_CONNECTIONS_MAX: usize = SERVER_CONNECTIONS_MAX / 2;
 /// Maximum request header size on a connection without an authorized client certificate. Fits any bearer
 /// token.
 pub const SERVER_UNVERIFIED_HEAD_BYTES_MAX: usize = 64 * 1024;
+/// Maximum unsent TLS data on an authorized connection. Fits a stream's batch of 128 KiB with its headers, so
+/// that the batch takes one system call.
+pub const SERVER_TLS_BUFFER_BYTES_MAX: usize = 136 * 1024;
 /// TLS handshake timeout.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for connecting to the runtime's streaming server.

@@ -76,6 +76,7 @@ mod report;
 mod request;
 mod resource_metrics;
 mod rest;
+mod revocable;
 mod server;
 mod tables;
 mod token_request;

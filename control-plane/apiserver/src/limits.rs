@@ -24,7 +24,7 @@ pub const LIST_FRAME_CAPACITY_BYTES: usize = LIST_FRAME_BYTES + LIST_FRAME_BYTES
 pub const LIST_ITEMS_PER_YIELD: usize = 4096;
 
 /// Maximum number of item writers that the protobuf list encoder retains. Each writer caches the last item of
-/// one group of similar objects, which takes about 100 KB for pods.
+/// one group of similar objects, which takes about 30 KB for pods.
 pub const LIST_WRITERS_MAX: usize = 32;
 
 /// Maximum encoded bytes that all protobuf lists together retain between computing their length and sending
@@ -329,6 +329,17 @@ pub const TUNNEL_WAIT: Duration = Duration::from_secs(5);
 /// Maximum tunnels per node: one to this server's address, one to the virtual IP, and two being replaced. An
 /// additional tunnel closes the oldest.
 pub const TUNNELS_PER_NODE_MAX: usize = 4;
+
+/// Maximum open callbacks from all nodes. Further streams use the tunnels, so that following many logs cannot
+/// exhaust the server's file descriptors.
+pub const CALLBACKS_MAX: usize = 2048;
+
+/// Timeout for a callback, including its TLS handshake. Covers three round trips and one lost packet.
+pub const CALLBACK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a tunnel carries all streams itself after a callback has failed. The usual causes, a load balancer
+/// or a firewall, are permanent, but a busy node can also miss the timeout once.
+pub const CALLBACK_PAUSE: Duration = Duration::from_secs(120);
 
 /// The flow control window of one tunnel stream: 10 MB/s at a 50 ms round trip.
 pub const TUNNEL_STREAM_WINDOW_BYTES: u32 = 512 * 1024;

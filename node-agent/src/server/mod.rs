@@ -117,7 +117,7 @@ impl Socket for Sockets {
 async fn serve(client: Connection<Box<dyn Stream>>, identity: Arc<Identity>, routes: Arc<Routes>) {
     let Connection { stream, remote: peer, permit } = client;
     let handshake = identity.acceptor().accept(stream).into_fallible();
-    let stream = match tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, handshake).await {
+    let mut stream = match tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok(stream)) => stream,
         Ok(Err((e, mut stream))) => {
             debug!(%peer, error = %e, "a handshake failed");
@@ -143,6 +143,7 @@ async fn serve(client: Connection<Box<dyn Stream>>, identity: Arc<Identity>, rou
     let mut builder = hyper::server::conn::http1::Builder::new();
     if stays {
         permit.establish();
+        stream.get_mut().1.set_buffer_limit(Some(limits::SERVER_TLS_BUFFER_BYTES_MAX));
     } else {
         builder.max_buf_size(limits::SERVER_UNVERIFIED_HEAD_BYTES_MAX);
     }

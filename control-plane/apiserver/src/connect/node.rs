@@ -21,8 +21,8 @@ use rustls::ClientConfig;
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
 use tasks::TaskSet;
-use tokio::io::BufWriter;
-use tokio_rustls::TlsConnector;
+use tokio::io::{BufReader, BufWriter};
+use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::io::InspectReader;
 
 use crate::{
@@ -59,6 +59,13 @@ pub struct Address {
     pub port: u16,
 }
 
+impl Address {
+    fn target(&self) -> dialer::Target {
+        let placement = Some(Placement { node: self.node.clone(), pod: None });
+        dialer::Target { host: self.ip.to_string(), port: self.port, placement }
+    }
+}
+
 impl NodeClient {
     /// Creates a client whose connections run on `tasks`. Without `tls`, connecting to a node agent fails.
     pub fn new(tls: Option<Arc<ClientConfig>>, dialer: Arc<Dialer>, tasks: TaskSet) -> Self {
@@ -86,6 +93,17 @@ impl NodeClient {
         self.connect_with(self.credentials()?, address, permit).await
     }
 
+    /// Like [`Self::connect`], for a stream that may carry much data. Prefers a callback to the tunnel, at the
+    /// cost of one more round trip.
+    pub async fn connect_bulk(&self, address: &Address, permit: Permit) -> Result<Sender, Status> {
+        let (tls, to) = (self.credentials()?, address.target());
+        let authenticate = |stream| authenticate(Arc::clone(&tls), address, stream);
+        match self.dialer.tunnels.call_back(&address.node, &to, authenticate).await {
+            Some(stream) => self.handshake(Box::new(stream), Some(permit)).await,
+            None => self.connect_with(tls, address, Some(permit)).await,
+        }
+    }
+
     /// Like [`Self::connect`], but accepts a certificate that has expired or has an unknown issuer.
     pub async fn connect_insecure(&self, address: &Address, permit: Permit) -> Result<Sender, Status> {
         let mut tls = ClientConfig::clone(&POD_TLS);
@@ -105,21 +123,14 @@ impl NodeClient {
         address: &Address,
         permit: Option<Permit>,
     ) -> Result<Sender, Status> {
-        let placement = Some(Placement { node: address.node.clone(), pod: None });
-        let to = dialer::Target { host: address.ip.to_string(), port: address.port, placement };
-        let failed = |why: String| unreachable(&to, &why);
+        let to = address.target();
         let open = async {
             let stream = self.dialer.dial(&to).await?;
             // Without the buffer, each TLS record would become a tunnel frame.
             let stream = BufWriter::with_capacity(limits::TUNNEL_FRAME_BYTES_MAX as usize, stream);
-            let name = ServerName::IpAddress(address.ip.into());
-            TlsConnector::from(tls).connect(name, stream).await
+            authenticate(tls, address, Box::new(stream)).await
         };
-        let stream = within(open).await.map_err(failed)?;
-        let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-        if !presented.is_some_and(|presented| certificate_matches_node(presented, &address.node)) {
-            return Err(failed(format!("the serving certificate does not belong to node {}", address.node)));
-        }
+        let stream = within(open).await.map_err(|why| unreachable(&to, &why))?;
         self.handshake(Box::new(stream), permit).await
     }
 
@@ -156,6 +167,25 @@ impl NodeClient {
         });
         Ok(sender)
     }
+}
+
+/// Performs the TLS handshake with a node agent, and checks that its certificate belongs to the node.
+async fn authenticate(
+    tls: Arc<ClientConfig>,
+    address: &Address,
+    stream: Box<dyn Stream>,
+) -> std::io::Result<TlsStream<BufReader<Box<dyn Stream>>>> {
+    // Without the buffer, rustls would make a system call for every 4 KiB.
+    let stream = BufReader::with_capacity(limits::TUNNEL_FRAME_BYTES_MAX as usize, stream);
+    let mut stream =
+        TlsConnector::from(tls).connect(ServerName::IpAddress(address.ip.into()), stream).await?;
+    let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    if !presented.is_some_and(|presented| certificate_matches_node(presented, &address.node)) {
+        let why = format!("the serving certificate does not belong to node {}", address.node);
+        return Err(std::io::Error::other(why));
+    }
+    stream.get_mut().1.set_buffer_limit(Some(limits::HTTP1_TLS_BUFFER_BYTES_MAX));
+    Ok(stream)
 }
 
 /// Returns a verifier that accepts a certificate for the dialed address, or any node certificate. For a node

@@ -45,7 +45,9 @@ pub async fn log(nodes: &NodeClient, context: &Context, request: Request<Request
     let permit = nodes.admit(&address.node, &context.requester.caller).await?;
     let mut sender = match params.flag("insecureSkipTLSVerifyBackend") {
         true => nodes.connect_insecure(&address, permit).await?,
-        false => nodes.connect(&address, Some(permit)).await?,
+        // A followed log can be silent for hours. The tunnel's pings keep a TCP proxy from closing it.
+        false if params.flag("follow") => nodes.connect(&address, Some(permit)).await?,
+        false => nodes.connect_bulk(&address, permit).await?,
     };
     let outgoing = tunnel::request(Method::GET, &uri, &address.ip.to_string())?;
     let result = node::send(&mut sender, outgoing).await?;
@@ -135,7 +137,7 @@ pub async fn stream(
     }
     let address = node::locate(&context.registry, node_of(&pod)).await?;
     let permit = nodes.admit(&address.node, &context.requester.caller).await?;
-    let sender = nodes.connect(&address, Some(permit)).await?;
+    let sender = nodes.connect_bulk(&address, permit).await?;
     let uri = format!("{path}?{}", query.encode());
     tunnel::upgrade(context, request, sender, &uri, &address.ip.to_string()).await
 }

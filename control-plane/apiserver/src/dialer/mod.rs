@@ -5,6 +5,7 @@
 //! dialed directly. Tunnels are selected by node name, never by address, because nodes report their own
 //! addresses. Only the TCP connection is opened here; TLS is end to end.
 
+mod callbacks;
 mod tunnels;
 
 use std::{io, net::IpAddr};

@@ -9,6 +9,9 @@
 //! | 200 | connected |
 //! | 502, 503, 504 | the connection was refused, had no route, timed out |
 //! | anything else | declined: the pod is not on this node, or there are too many streams |
+//!
+//! An agent that supports [callbacks](super::callbacks) sends the `kontiki-callback` header with its upgrade
+//! request.
 
 use std::{
     collections::HashMap,
@@ -22,6 +25,7 @@ use std::{
 
 use api::{Reason, Status};
 use bytes::Bytes;
+use futures::FutureExt as _;
 use http::{HeaderValue, Request, header};
 use http_body_util::Empty;
 use http_client::Stream;
@@ -34,23 +38,26 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::{
-    sync::Notify,
-    time::{Instant, sleep, timeout_at},
+    io::AsyncReadExt as _,
+    sync::{Notify, OwnedSemaphorePermit},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body as RequestBody;
 
-use super::{Placement, Target};
+use super::{Placement, Target, callbacks::Callbacks};
 use crate::{
     context::Context,
     limits,
     reply::{self, Response},
+    revocable::Revocable,
 };
 
 /// The path at which agents open tunnels.
 pub const PATH: &str = "/kontiki/tunnel";
 const PROTOCOL: &str = "kontiki-tunnel";
 const POD_HEADER: &str = "kontiki-pod";
+const CALLBACK_HEADER: &str = "kontiki-callback";
 
 /// A request extension, present if the connection's client certificate belongs to a node.
 #[derive(Clone, Debug)]
@@ -79,6 +86,7 @@ struct Shared {
     added: Notify,
     next_id: AtomicU64,
     open: Gauge,
+    callbacks: Callbacks,
 }
 
 #[derive(Clone)]
@@ -86,6 +94,8 @@ struct Tunnel {
     id: u64,
     sender: SendRequest<Empty<Bytes>>,
     close: CancellationToken,
+    /// When the next callback may be requested, or `None` if the agent does not support callbacks.
+    calls_back_from: Option<Instant>,
 }
 
 /// An executor that runs a tunnel's tasks until the tunnel is closed or the node's certificate expires.
@@ -111,7 +121,12 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Lifeti
 impl Tunnels {
     pub(super) fn new(open: Gauge) -> Self {
         let (by_node, added, next_id) = (Mutex::default(), Notify::new(), AtomicU64::new(0));
-        Self(Arc::new(Shared { by_node, added, next_id, open }))
+        Self(Arc::new(Shared { by_node, added, next_id, open, callbacks: Callbacks::default() }))
+    }
+
+    /// Returns the callbacks that were requested through the tunnels.
+    pub fn callbacks(&self) -> &Callbacks {
+        &self.0.callbacks
     }
 
     /// Handles an authorized request for [`PATH`]. The node must authenticate with its client certificate,
@@ -131,10 +146,9 @@ impl Tunnels {
             close: context.lifecycle.closed.child_token(),
             expires: Instant::now() + left.min(limits::TUNNEL_AGE_MAX),
         };
-        tasks::detach(
-            "tunnel",
-            self.clone().run_registered(node, hyper::upgrade::on(&mut request), lifetime),
-        );
+        let calls_back = request.headers().contains_key(CALLBACK_HEADER);
+        let upgrade = hyper::upgrade::on(&mut request);
+        tasks::detach("tunnel", self.clone().run_registered(node, upgrade, lifetime, calls_back));
         let mut response = reply::empty(101);
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         response.headers_mut().insert(header::UPGRADE, HeaderValue::from_static(PROTOCOL));
@@ -142,7 +156,7 @@ impl Tunnels {
     }
 
     /// Runs a tunnel and keeps it registered while it accepts new streams.
-    async fn run_registered(self, node: String, upgrade: OnUpgrade, lifetime: Lifetime) {
+    async fn run_registered(self, node: String, upgrade: OnUpgrade, lifetime: Lifetime, calls_back: bool) {
         let (id, close) = (self.0.next_id.fetch_add(1, Ordering::Relaxed), lifetime.close.clone());
         let (ending, expires) = (close.clone(), lifetime.expires);
         let work = async {
@@ -157,7 +171,8 @@ impl Tunnels {
                 .keep_alive_interval(limits::TUNNEL_PING_INTERVAL)
                 .keep_alive_timeout(limits::TUNNEL_PING_TIMEOUT);
             let (sender, connection) = builder.handshake::<_, Empty<Bytes>>(upgraded).await?;
-            self.add(&node, Tunnel { id, sender: sender.clone(), close });
+            let calls_back_from = calls_back.then(Instant::now);
+            self.add(&node, Tunnel { id, sender: sender.clone(), close, calls_back_from });
             tokio::select! {
                 ended = connection => ended,
                 () = probe(sender) => Ok(()),
@@ -231,6 +246,52 @@ impl Tunnels {
                 Outcome::Declined => return None,
                 Outcome::NoTunnel => added.await,
             }
+        }
+    }
+
+    /// Requests a callback from a node's agent at `to`, and runs `authenticate` on it. Returns `None` if the
+    /// caller must dial instead.
+    ///
+    /// Any failure pauses the tunnel's callbacks. This includes a failure of `authenticate`, because a
+    /// firewall may pass the token but not the handshake.
+    pub async fn call_back<T, F: Future<Output = io::Result<T>>>(
+        &self,
+        node: &str,
+        to: &Target,
+        authenticate: impl FnOnce(Box<dyn Stream>) -> F,
+    ) -> Option<T> {
+        let is_usable = |tunnel: &&Tunnel| tunnel.calls_back_from.is_some_and(|from| from <= Instant::now());
+        let Tunnel { id, sender, .. } = self.0.by_node.lock().get(node)?.iter().rfind(is_usable)?.clone();
+        let permit = self.0.callbacks.try_acquire()?;
+        let open = async { authenticate(self.request_callback(sender, to, permit).await?).await };
+        let error = match timeout(limits::CALLBACK_TIMEOUT, Box::pin(open)).await {
+            Ok(Ok(opened)) => return Some(opened),
+            Ok(Err(error)) => error,
+            Err(elapsed) => elapsed.into(),
+        };
+        tracing::debug!(node, %error, "a callback failed; using the node's tunnel instead");
+        let mut by_node = self.0.by_node.lock();
+        let tunnel = by_node.get_mut(node)?.iter_mut().find(|tunnel| tunnel.id == id)?;
+        tunnel.calls_back_from = Some(Instant::now() + limits::CALLBACK_PAUSE);
+        None
+    }
+
+    async fn request_callback(
+        &self,
+        mut sender: SendRequest<Empty<Bytes>>,
+        to: &Target,
+        permit: OwnedSemaphorePermit,
+    ) -> io::Result<Box<dyn Stream>> {
+        let mut expected = self.0.callbacks.expect();
+        let request = Request::connect(to.authority()).header(CALLBACK_HEADER, &expected.token);
+        let request = request.body(Empty::new()).map_err(io::Error::other)?;
+        let response = sender.send_request(request).await.map_err(io::Error::other)?;
+        // The upgrade fails if the agent has declined.
+        let mut control = TokioIo::new(hyper::upgrade::on(response).await.map_err(io::Error::other)?);
+        let mut ended = async move { control.read_u8().await }.map(move |_| drop(permit)).boxed();
+        tokio::select! {
+            Ok(stream) = &mut expected.connection => Ok(Box::new(Revocable::new(stream, ended))),
+            () = &mut ended => Err(io::Error::other("the node's connection did not reach this server")),
         }
     }
 }

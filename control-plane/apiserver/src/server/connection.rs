@@ -18,14 +18,12 @@ use tokio::{
     sync::Notify,
 };
 
-use super::{
-    HandlerChain, drain::Drain, revocable::Revocable, throttle::Throttle, tls::Settings,
-    write_coalescing::buffer_writes,
-};
+use super::{HandlerChain, drain::Drain, throttle::Throttle, tls::Settings, write_coalescing::buffer_writes};
 use crate::{
     authn::{Identity, Peer},
     dialer::NodeCertificate,
     inflight, limits,
+    revocable::Revocable,
 };
 
 /// Per-connection state.
@@ -95,7 +93,8 @@ impl Connection {
     }
 }
 
-/// Performs the TLS handshake and serves until the connection is closed or evicted.
+/// Performs the TLS handshake and serves until the connection is closed or evicted. A node's callback goes to
+/// the dialer instead.
 pub async fn serve_tls(
     chain: Arc<HandlerChain>,
     tls: Arc<Settings>,
@@ -106,7 +105,10 @@ pub async fn serve_tls(
         if has_given_up(&stream).await {
             return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof));
         }
-        tls.acceptor.accept(stream).await
+        match chain.dialer.tunnels.callbacks().intercept(stream).await? {
+            Some(stream) => tls.acceptor.accept(stream).await.map(Some),
+            None => Ok(None),
+        }
     };
     let shaken = tokio::select! {
         shaken = tokio::time::timeout(limits::HANDSHAKE_TIMEOUT, handshake) => shaken,
@@ -114,7 +116,8 @@ pub async fn serve_tls(
         () = chain.lifecycle.closing.cancelled() => return,
     };
     let mut stream = match shaken {
-        Ok(Ok(stream)) => stream,
+        Ok(Ok(Some(stream))) => stream,
+        Ok(Ok(None)) => return,
         Ok(Err(error)) => return tracing::debug!(%remote, %error, "the TLS handshake failed"),
         Err(_) => return tracing::debug!(%remote, "the TLS handshake timed out"),
     };

@@ -21,8 +21,9 @@ use rustls_pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
 use tokio_rustls::TlsAcceptor;
 
+pub use super::throttle::Throttle;
 use super::{Handle, connection::Connection, handler_chain::is_grpc};
-pub use super::{revocable::Revocable, throttle::Throttle};
+pub use crate::revocable::Revocable;
 pub use crate::{
     authn::jwt::Provider,
     inflight::tenant,

@@ -66,7 +66,7 @@ pub(crate) struct HandlerChain {
     impersonator: Arc<Impersonator>,
     pub(super) auditor: Arc<Auditor>,
     executor: Arc<Executor>,
-    dialer: Arc<Dialer>,
+    pub(super) dialer: Arc<Dialer>,
     pub(super) aggregator: Arc<Aggregator>,
     pub(super) rest: rest::Handler,
     pub(crate) discovery: discovery::Handler,

@@ -7,7 +7,6 @@ pub mod frontend;
 mod handler_chain;
 mod local;
 mod reload;
-mod revocable;
 mod service;
 mod shared_port;
 mod sni;

@@ -5,12 +5,14 @@
 //! virtual IP, are used only while an endpoint is unreachable. The protocol is described in the API server's
 //! `dialer/tunnels.rs`.
 
+mod callback;
 #[cfg(test)]
 mod server_tests;
 mod streams;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     sync::Arc,
     time::Duration,
 };
@@ -155,11 +157,12 @@ impl Tunnels {
             };
             failures = failures.saturating_add(1);
             let backoff = match opened {
-                Ok(connection) => {
+                Ok((connection, server)) => {
                     info!(server = address, "tunnel to server opened");
                     let started = Instant::now();
                     self.state.lock().opened(&address);
-                    let ended = Box::pin(streams::serve(connection, destinations.clone(), &retire)).await;
+                    let ended =
+                        Box::pin(streams::serve(connection, server, destinations.clone(), &retire)).await;
                     self.state.lock().open -= 1;
                     info!(
                         server = address,
@@ -189,10 +192,12 @@ impl Tunnels {
         self.state.lock().wanted.contains(address)
     }
 
-    async fn open(&self, address: &str) -> Result<Upgraded, Failure> {
+    /// Opens a tunnel. Also returns the resolved address, because a host name may stand for several servers.
+    async fn open(&self, address: &str) -> Result<(Upgraded, SocketAddr), Failure> {
         let tls = self.options.tls().map_err(broken)?;
         let client = operations::http::Client::new(&tls).map_err(broken)?;
         let mut stream = client.connect(address).await.map_err(broken)?;
+        let server = stream.get_ref().0.peer_addr().map_err(broken)?;
         if let Err(error) = set_tcp_user_timeout(stream.get_ref().0, TCP_USER_TIMEOUT_MS) {
             debug!(server = address, %error, "cannot set TCP_USER_TIMEOUT");
         }
@@ -203,6 +208,7 @@ impl Tunnels {
             .header(header::HOST, "localhost")
             .header(header::CONNECTION, "Upgrade")
             .header(header::UPGRADE, PROTOCOL)
+            .header(callback::HEADER, "true")
             .body(http_client::full(Bytes::new()))
             .map_err(broken)?;
         let upgrade = async {
@@ -217,7 +223,7 @@ impl Tunnels {
         };
         let both = futures::future::try_join(upgrade, async { connection.await.map_err(broken) });
         let (upgraded, ()) = timeout(UPGRADE_TIMEOUT, both).await.map_err(broken)??;
-        Ok(upgraded)
+        Ok((upgraded, server))
     }
 }
 

@@ -25,6 +25,7 @@ use tokio::{
 };
 use tokio_util::{io::InspectReader, sync::CancellationToken};
 
+use super::callback;
 use crate::Options;
 
 /// Header with the target pod as `namespace/name`. A stream without it targets the agent.
@@ -110,15 +111,16 @@ fn has_address(sandbox: &v1::PodSandboxStatus, node_addresses: &[IpAddr], addres
     all.any(|ip| ip.parse::<IpAddr>() == Ok(address))
 }
 
-/// Serves one tunnel until it breaks, or until `retire` is canceled and the last stream has ended.
+/// Serves one tunnel to `server` until it breaks, or until `retire` is canceled and the last stream has ended.
 pub(super) async fn serve(
     connection: impl hyper::rt::Read + hyper::rt::Write + Unpin + Send + 'static,
+    server: SocketAddr,
     destinations: Arc<Destinations>,
     retire: &CancellationToken,
 ) -> Result<(), http_client::BoxError> {
     let places = Arc::new(Semaphore::new(STREAMS_MAX as usize));
     let service = service_fn(move |request: Request<Incoming>| {
-        let opened = open(destinations.clone(), places.clone(), request);
+        let opened = open(server, destinations.clone(), places.clone(), request);
         let reply = opened.map(|code| {
             let mut response = Response::new(String::new());
             *response.status_mut() = code.err().unwrap_or(StatusCode::OK);
@@ -147,6 +149,7 @@ pub(super) async fn serve(
 }
 
 async fn open(
+    server: SocketAddr,
     destinations: Arc<Destinations>,
     places: Arc<Semaphore>,
     request: Request<Incoming>,
@@ -158,8 +161,14 @@ async fn open(
     let pod = request.headers().get(POD_HEADER).map(|pod| pod.to_str().unwrap_or_default().to_owned());
     let requested: Option<SocketAddr> =
         request.uri().authority().and_then(|authority| authority.as_str().parse().ok());
+    let token = request.headers().get(callback::HEADER).cloned();
     let upgrade = hyper::upgrade::on(request);
     // The tasks need no handles, because they cannot outlive the tunnel.
+    if let Some(token) = token {
+        let callback = callback::run(upgrade, server, token, destinations.agent.clone());
+        tasks::detach("callback to a server", callback.map(move |()| drop(place)));
+        return Ok(());
+    }
     let Some(pod) = pod else {
         tasks::detach(
             "tunnel stream to the agent",
@@ -202,7 +211,8 @@ mod tests {
         let ((mut server, agent), retire) = (tokio::io::duplex(4096), CancellationToken::new());
         // The HTTP/2 preface and an empty SETTINGS frame.
         server.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
-        let mut serving = Box::pin(serve(TokioIo::new(agent), Arc::new(destinations), &retire));
+        let address = ([192, 0, 2, 1], 6443).into();
+        let mut serving = Box::pin(serve(TokioIo::new(agent), address, Arc::new(destinations), &retire));
         let window_at_64_kbit = Duration::from_secs(u64::from(STREAM_WINDOW_BYTES) / 8000);
         assert!(timeout(PING_INTERVAL + window_at_64_kbit, &mut serving).await.is_err());
         assert!(timeout(PING_TIMEOUT, serving).await.is_ok(), "a silent server loses its tunnel");

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use tokio::net::UnixStream;
+use http_client::Stream;
+use tokio::io::Interest;
+use tokio::net::{TcpStream, UnixStream};
 
 use super::protocol::{Description, Reply, Request, State, receive, send};
 use crate::error::{Error, Result};
@@ -49,9 +51,23 @@ impl Client {
         self.call(request).await.map(|_| ())
     }
 
-    /// Opens a stream with [`Request::Exec`], [`Request::Attach`] or [`Request::PortForward`].
+    /// Opens a stream with [`Request::Exec`] or [`Request::Attach`].
     pub async fn open(&self, request: &Request) -> Result<UnixStream> {
         self.call(request).await.map(|(stream, _)| stream)
+    }
+
+    /// Connects to a port inside the pod.
+    pub async fn connect_to_port(&self, port: u16) -> Result<Box<dyn Stream>> {
+        let (stream, reply) = self.call(&Request::PortForward { port, wants_socket: true }).await?;
+        if !matches!(reply, Reply::Socket) {
+            return Ok(Box::new(stream));
+        }
+        let receive = async {
+            let socket = stream.async_io(Interest::READABLE, || sockets::receive_descriptor(&stream));
+            // The shim has already made the socket non-blocking.
+            TcpStream::from_std(tokio::time::timeout(SHIM_REQUEST_TIMEOUT, socket).await??.into())
+        };
+        Ok(Box::new(receive.await.map_err(Error::system("receiving the connection to the pod"))?))
     }
 
     /// Returns the current state of the shim and its containers.

@@ -282,18 +282,12 @@ fn connect(path: &Path) -> Result<std::os::unix::net::UnixStream> {
 
 /// Opens a pseudoterminal inside the container, sends the master to the shim, and returns the slave.
 fn open_terminal(shim: std::os::unix::net::UnixStream) -> Result<OwnedFd> {
-    use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags};
     let pair = nix::pty::openpty(None, None).map_err(Error::system("opening a terminal"))?;
     // Verify the device numbers, because the container may have replaced `/dev/ptmx` with any other file.
     if device(&pair.master)? != PTMX || device(&pair.slave)?.0 != PTS_MAJOR {
         return Err(Error::State("/dev/ptmx in the container is not a terminal multiplexer".into()));
     }
-    let descriptors = [pair.master.as_fd()];
-    let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut ancillary = SendAncillaryBuffer::new(&mut space);
-    ancillary.push(SendAncillaryMessage::ScmRights(&descriptors));
-    let name = [rustix::io::IoSlice::new(b"/dev/ptmx")];
-    rustix::net::sendmsg(&shim, &name, &mut ancillary, SendFlags::empty())
+    crate::sys::sockets::send_descriptor(&shim, "/dev/ptmx", &pair.master)
         .map_err(Error::system("sending the terminal"))?;
     Ok(pair.slave)
 }

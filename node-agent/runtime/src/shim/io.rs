@@ -1,17 +1,17 @@
 //! Async I/O for pipes and terminals.
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
 use nix::libc;
 use rustix::fs::OFlags;
 use rustix::io::Errno;
-use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags};
 use rustix::termios::Winsize;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 use crate::error::{Error, Result};
+use crate::sys::sockets;
 
 /// One end of a pipe, or the master side of a terminal.
 #[derive(Debug)]
@@ -99,19 +99,5 @@ pub fn pipe() -> Result<(OwnedFd, OwnedFd)> {
 pub fn receive_terminal(listener: &std::os::unix::net::UnixListener) -> Result<OwnedFd> {
     let (connection, _) = listener.accept().map_err(Error::system("receiving the terminal"))?;
     connection.set_nonblocking(false).map_err(Error::system("receiving the terminal"))?;
-    let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-    let mut name = [0; 256];
-    rustix::net::recvmsg(
-        connection.as_fd(),
-        &mut [rustix::io::IoSliceMut::new(&mut name)],
-        &mut ancillary,
-        RecvFlags::CMSG_CLOEXEC,
-    )
-    .map_err(Error::system("receiving the terminal"))?;
-    let terminal = ancillary.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
-        _ => None,
-    });
-    terminal.ok_or_else(|| Error::Shim("no terminal was sent to the console socket".into()))
+    sockets::receive_descriptor(&connection).map_err(Error::system("receiving the terminal"))
 }

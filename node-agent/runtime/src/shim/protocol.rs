@@ -2,7 +2,7 @@
 //!
 //! Each connection carries one request and its replies. A message is a 4-byte big-endian length followed by
 //! JSON. After the reply, [`Request::Exec`] and [`Request::Attach`] switch to frames, and
-//! [`Request::PortForward`] switches to raw bytes.
+//! [`Request::PortForward`] passes a socket or switches to raw bytes.
 //!
 //! | frame | bytes |
 //! |---|---|
@@ -89,10 +89,14 @@ pub enum Request {
         /// Whether to forward the client's input to the container's stdin.
         stdin: bool,
     },
-    /// Connects to a port inside the pod. The connection then carries raw bytes.
+    /// Connects to a port inside the pod. Returns a [`Reply::Socket`], or [`Reply::Done`] if the connection then
+    /// carries raw bytes.
     PortForward {
         /// TCP port.
         port: u16,
+        /// Whether the runtime accepts [`Reply::Socket`]. Older shims ignore this field.
+        #[serde(default)]
+        wants_socket: bool,
     },
     /// Stops the shim. All containers must have been deleted.
     Shutdown,
@@ -167,6 +171,8 @@ pub struct Exec {
 pub enum Reply {
     /// The request succeeded.
     Done,
+    /// The connection to the pod's port follows as a file descriptor, so that its data bypasses the shim.
+    Socket,
     /// The reply to [`Request::Describe`] and [`Request::Watch`].
     Description(Description),
     /// A container's state changed.
@@ -342,10 +348,10 @@ mod tests {
     #[tokio::test]
     async fn frames_and_messages_round_trip() {
         let (mut left, mut right) = tokio::io::duplex(1 << 16);
-        send(&mut left, &Request::PortForward { port: 80 }).await.unwrap();
+        send(&mut left, &Request::PortForward { port: 80, wants_socket: true }).await.unwrap();
         send_frame(&mut left, Kind::Resize, &[0, 80, 0, 24]).await.unwrap();
         drop(left);
-        assert!(matches!(receive(&mut right).await.unwrap(), Request::PortForward { port: 80 }));
+        assert!(matches!(receive(&mut right).await.unwrap(), Request::PortForward { port: 80, .. }));
         assert_eq!(
             receive_frame(&mut right).await.unwrap(),
             Some((Kind::Resize, Bytes::from_static(&[0, 80, 0, 24])))

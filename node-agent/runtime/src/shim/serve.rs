@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use http_client::relay::Relay;
 use rustix::net::{RecvFlags, recv};
+use tokio::io::Interest;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::broadcast::error::RecvError;
 
@@ -12,6 +13,7 @@ use super::exec::attach;
 use super::protocol::{Reply, Request, receive, send};
 use crate::error::{Error, Result, chain};
 use crate::limits::PORT_FORWARD_BUFFER_BYTES;
+use crate::sys::sockets;
 
 impl Shim {
     /// Serves one connection. An I/O error closes it, which the runtime detects.
@@ -29,7 +31,7 @@ impl Shim {
         let done = match request {
             Request::Describe => return send(&mut stream, &Reply::Description(self.describe())).await,
             Request::Watch => return self.watch(stream).await,
-            Request::PortForward { port } => return forward(stream, port).await,
+            Request::PortForward { port, wants_socket } => return forward(stream, port, wants_socket).await,
             // The caller timed out while the shim was stalled, and may already have sent another request.
             Request::Exec(_) | Request::Start { .. } if is_abandoned(&stream) => return Ok(()),
             Request::Exec(params) => match self.exec(*params).await {
@@ -98,7 +100,7 @@ fn is_abandoned(stream: &UnixStream) -> bool {
 
 /// Forwards a connection to a port on the pod's loopback interface. The shim runs in the pod's network
 /// namespace.
-async fn forward(mut stream: UnixStream, port: u16) -> std::io::Result<()> {
+async fn forward(mut stream: UnixStream, port: u16, wants_socket: bool) -> std::io::Result<()> {
     let v4 = TcpStream::connect(("127.0.0.1", port)).await;
     let connected = match v4 {
         Ok(connection) => Ok(connection),
@@ -108,6 +110,11 @@ async fn forward(mut stream: UnixStream, port: u16) -> std::io::Result<()> {
         Ok(mut connection) => {
             // Nagle's algorithm would delay the second part of a request by 40 ms.
             let _ = connection.set_nodelay(true);
+            if wants_socket {
+                send(&mut stream, &Reply::Socket).await?;
+                let pass = || sockets::send_descriptor(&stream, "socket", &connection);
+                return stream.async_io(Interest::WRITABLE, pass).await;
+            }
             send(&mut stream, &Reply::Done).await?;
             Relay::new(PORT_FORWARD_BUFFER_BYTES).run(&mut stream, &mut connection).await;
             Ok(())

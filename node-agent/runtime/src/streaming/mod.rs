@@ -21,7 +21,7 @@
 //! # Implementation
 //!
 //! Both WebSocket and SPDY streams are translated to [`crate::shim::protocol`] frames. A pod's processes
-//! communicate only with their shim.
+//! communicate only with their shim, except on forwarded connections, whose sockets the shim passes on.
 
 mod channels;
 mod http;

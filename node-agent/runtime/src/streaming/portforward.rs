@@ -24,7 +24,6 @@ use crate::limits::{
     WEBSOCKET_OUTPUT_BYTES_MAX,
 };
 use crate::shim::client::Client;
-use crate::shim::protocol::Request;
 
 /// The streams that wait for their partner, with their deadlines, by request ID.
 type Halves = HashMap<String, (Stream, Instant)>;
@@ -92,9 +91,9 @@ pub async fn serve_channels<S: AsyncRead + AsyncWrite + Unpin>(
                 return;
             }
         }
-        match shim.open(&Request::PortForward { port: *port }).await {
+        match shim.connect_to_port(*port).await {
             Ok(stream) => {
-                let (mut reader, writer) = stream.into_split();
+                let (mut reader, writer) = tokio::io::split(stream);
                 writers.push(Some(writer));
                 let to_client = &to_client;
                 running.push(async move {
@@ -210,8 +209,7 @@ async fn forward(shim: &Client, sandbox: &str, mut data: Stream, mut error: Stre
 /// so other forwarded connections continue.
 async fn copy(shim: &Client, port: &str, data: &mut Stream) -> Result<()> {
     let port: u16 = port.parse().map_err(|_| Error::Invalid(format!("{port:?} is not a valid port")))?;
-    let stream = shim.open(&Request::PortForward { port }).await?;
-    let (mut reader, mut writer) = stream.into_split();
+    let (mut reader, mut writer) = tokio::io::split(shim.connect_to_port(port).await?);
     let reset_token = data.reset_token();
     let (mut from_client, to_client) = data.split();
     let inward = async {
@@ -255,7 +253,7 @@ mod tests {
     use super::spdy::frame::Frame;
     use super::spdy::headers::Encoder;
     use super::*;
-    use crate::shim::protocol::{Exec, Reply, receive, send};
+    use crate::shim::protocol::{Exec, Reply, Request, receive, send};
     use crate::streaming::Streaming;
 
     struct OneShim(Client);
@@ -278,14 +276,14 @@ mod tests {
         }
     }
 
-    /// A fake shim that streams endlessly on port 1, and returns one word on other ports.
+    /// A fake shim of an older version, which relays connections. It streams endlessly on port 1, and returns one word on other ports.
     async fn shim(socket: PathBuf) {
         let listener = UnixListener::bind(socket).unwrap();
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
                 let request = receive::<Request>(&mut stream).await.unwrap();
                 send(&mut stream, &Reply::Done).await.unwrap();
-                if matches!(request, Request::PortForward { port: 1 }) {
+                if matches!(request, Request::PortForward { port: 1, .. }) {
                     while stream.write_all(&[b'x'; 4096]).await.is_ok() {}
                 } else {
                     stream.write_all(b"page").await.unwrap();

@@ -2,9 +2,17 @@
 //! directory descriptor in `/proc`.
 
 use std::fs::{File, Permissions};
+use std::io::{IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
+    SendFlags,
+};
 
 use crate::error::{Error, Result};
 
@@ -42,4 +50,26 @@ pub fn connect(path: &Path) -> std::io::Result<UnixStream> {
     let stream = UnixStream::connect(name)?;
     stream.set_nonblocking(true)?;
     Ok(stream)
+}
+
+/// Sends a file descriptor with its name, which must not be empty.
+pub fn send_descriptor(to: impl AsFd, name: &str, descriptor: impl AsFd) -> std::io::Result<()> {
+    let descriptors = [descriptor.as_fd()];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut ancillary = SendAncillaryBuffer::new(&mut space);
+    ancillary.push(SendAncillaryMessage::ScmRights(&descriptors));
+    rustix::net::sendmsg(to, &[IoSlice::new(name.as_bytes())], &mut ancillary, SendFlags::empty())?;
+    Ok(())
+}
+
+/// Receives a close-on-exec file descriptor, and discards its name.
+pub fn receive_descriptor(from: impl AsFd) -> std::io::Result<OwnedFd> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let (mut ancillary, mut name) = (RecvAncillaryBuffer::new(&mut space), [0; 256]);
+    rustix::net::recvmsg(from, &mut [IoSliceMut::new(&mut name)], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+    let descriptor = ancillary.drain().find_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(mut descriptors) => descriptors.next(),
+        _ => None,
+    });
+    descriptor.ok_or_else(|| std::io::Error::other("no file descriptor was received"))
 }

@@ -1,5 +1,5 @@
-//! A stream that fails when its client certificate is revoked, which ends all watches, log streams and
-//! upgraded connections on it.
+//! A stream that fails on a signal, such as the revocation of its client certificate. This ends all watches,
+//! log streams and upgraded connections on it.
 
 use std::{
     io::{self, IoSlice},
@@ -23,14 +23,17 @@ impl<S: Unpin> Revocable<S> {
         Self { stream, revoked: Some(revoked) }
     }
 
-    /// Returns the stream, or an error if the client certificate has been revoked. This is called for writes
+    /// Returns the stream, or an error if the signal has completed. This is called for writes
     /// as well as reads, because an HTTP/1.1 server does not always read while it sends a response.
     fn stream_unless_revoked(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
         if self.revoked.as_mut().is_some_and(|revoked| revoked.as_mut().poll(context).is_pending()) {
             return Ok(Pin::new(&mut self.stream));
         }
         self.revoked = None;
-        Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the client certificate was revoked"))
+        Err(io::Error::new(
+            io::ErrorKind::ConnectionAborted,
+            "the connection's certificate or tunnel is no longer valid",
+        ))
     }
 }
 
