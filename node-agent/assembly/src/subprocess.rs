@@ -56,7 +56,8 @@ pub(crate) fn has_subprocesses() -> bool {
 fn run_ingress_proxy(settings: &[u8], start_log: fn()) -> io::Result<()> {
     let proxy = ingress::process::Child::enter(settings)?;
     start_log();
-    let runtime = Builder::new_multi_thread().enable_all().build()?;
+    // The proxy starts its own threads for connections.
+    let runtime = Builder::new_current_thread().enable_all().build()?;
     store::run_to_completion(runtime, async { proxy.run(shutdown_token()?).await })
 }
 

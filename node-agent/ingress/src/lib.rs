@@ -37,6 +37,7 @@ mod server;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod threads;
 mod unreachable;
 mod upstream;
 mod watched_objects;

@@ -26,6 +26,7 @@ use crate::{
     listen::{Socket, Terminator},
     proxy::{Proxy, TrustedProxies},
     snapshot::Snapshot,
+    threads::Threads,
 };
 
 /// Settings that are fixed for the lifetime of a proxy.
@@ -46,6 +47,7 @@ pub struct Worker {
     proxy: Arc<Proxy>,
     terminator: Arc<Terminator>,
     tasks: TaskSet,
+    threads: Arc<Threads>,
     tcp: Open,
     udp: Open,
     /// Listening sockets inherited from the previous proxy process, held until the agent's first update shows
@@ -58,7 +60,7 @@ pub struct Worker {
 
 impl Worker {
     /// Creates a worker with no open ports. Fails only if key generation fails.
-    pub fn new(settings: &Settings) -> io::Result<Self> {
+    pub fn new(settings: &Settings, threads: Threads) -> io::Result<Self> {
         let proxy = Arc::new(Proxy::new(settings.trusted_proxies.clone(), settings.memory_bytes));
         let swept = Arc::clone(&proxy);
         let sweeper = tasks::spawn("ingress sweeper", async move {
@@ -72,6 +74,7 @@ impl Worker {
             proxy,
             terminator: Arc::new(Terminator::new()?),
             tasks: TaskSet::new(),
+            threads: Arc::new(threads),
             tcp: Open::new(),
             udp: Open::new(),
             inherited: Vec::new(),
@@ -100,7 +103,7 @@ impl Worker {
 
     /// Closes all ports and waits up to [`limits::DRAIN_TIMEOUT`] for in-flight requests.
     pub async fn drain(self) {
-        let tasks = self.tasks.clone();
+        let (tasks, _threads) = (self.tasks.clone(), Arc::clone(&self.threads));
         drop(self);
         if !tasks.drain(limits::DRAIN_TIMEOUT).await {
             tracing::warn!("drain timed out with requests still in flight");
@@ -156,14 +159,17 @@ impl Worker {
             }
             let (port, stop) = (Arc::new(ArcSwap::from_pointee(port)), CancellationToken::new());
             open.insert(number, (Arc::clone(&port), stop.clone().drop_guard()));
-            start(Socket {
+            let socket = Socket {
                 address: SocketAddr::new(self.address, number),
                 port,
                 proxy: Arc::clone(&self.proxy),
                 terminator: Arc::clone(&self.terminator),
                 tasks: self.tasks.clone(),
+                threads: Arc::clone(&self.threads),
                 stop,
-            });
+            };
+            // The caller's thread is busy while it builds a routing plan.
+            self.threads.on_next(|| start(socket));
         }
     }
 }

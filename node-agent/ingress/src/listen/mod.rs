@@ -15,7 +15,7 @@ use tasks::TaskSet;
 use tokio_util::sync::CancellationToken;
 
 pub use self::handshake::Terminator;
-use crate::{limits, proxy::Proxy};
+use crate::{limits, proxy::Proxy, threads::Threads};
 
 /// State shared by all connections of a port. Cheap to clone.
 #[derive(Clone)]
@@ -30,6 +30,8 @@ pub struct Socket {
     pub terminator: Arc<Terminator>,
     /// Tracks the connection tasks.
     pub tasks: TaskSet,
+    /// The threads over which TCP connections are distributed.
+    pub threads: Arc<Threads>,
     /// Triggers a graceful shutdown, in which in-flight requests finish first.
     pub stop: CancellationToken,
 }

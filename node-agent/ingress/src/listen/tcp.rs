@@ -52,12 +52,16 @@ impl Socket {
                 tracing::debug!(client = %from, "connection rejected: too many connections");
                 continue;
             };
-            let socket = self.clone();
-            self.tasks.spawn("ingress connection", async move {
-                if let Err(why) = socket.serve(stream, from.ip(), capacity_permit).await {
+            // The stream must leave this runtime's reactor for that of its own thread.
+            let (socket, stream) = (self.clone(), stream.into_std());
+            let serve = async move {
+                let served =
+                    async { socket.serve(TcpStream::from_std(stream?)?, from.ip(), capacity_permit).await };
+                if let Err(why) = served.await {
                     tracing::debug!(client = %from, %why, "connection failed");
                 }
-            });
+            };
+            self.threads.on_next(|| self.tasks.spawn("ingress connection", serve));
         }
     }
 

@@ -6,7 +6,10 @@ use async_recursion::async_recursion as boxed;
 use tokio_util::sync::CancellationToken;
 
 use super::KIND;
-use crate::worker::{Settings, Worker};
+use crate::{
+    threads::Threads,
+    worker::{Settings, Worker},
+};
 
 /// The proxy process after it has dropped root privileges.
 pub struct Child {
@@ -27,7 +30,7 @@ impl Child {
     /// [`DRAIN_TIMEOUT`](crate::limits::DRAIN_TIMEOUT).
     #[boxed(?Send)]
     pub async fn run(self, shutdown: CancellationToken) -> io::Result<()> {
-        let mut worker = Worker::new(&self.settings)?;
+        let mut worker = Worker::new(&self.settings, Threads::start()?)?;
         worker.inherit(self.inherited);
         // The proxy is ready at once: an agent starts it only when it has a snapshot, and the predecessor
         // must release its UDP ports.

@@ -15,6 +15,7 @@ use tracing::warn;
 use super::{KIND, Options};
 use crate::{
     Metrics, channel, limits,
+    threads::Threads,
     worker::{Settings, Worker},
 };
 
@@ -79,7 +80,8 @@ async fn serve_here(settings: &Settings, snapshots: &Snapshots, metrics: &Metric
     let mut backoff = retry::REQUEST.backoff();
     loop {
         let serving = async {
-            let ((ours, theirs), mut worker) = (UnixStream::pair()?, Worker::new(settings)?);
+            let ((ours, theirs), mut worker) =
+                (UnixStream::pair()?, Worker::new(settings, Threads::current())?);
             tokio::try_join!(feed(ours, snapshots.clone(), metrics), worker.follow(theirs))
         };
         if let Err(why) = serving.await {

@@ -28,7 +28,11 @@ use hyper::{
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use routes::backends::Origin;
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    runtime::{self, Handle},
+    sync::oneshot,
+    time::Instant,
+};
 
 pub use self::{
     connect::Dialer,
@@ -113,6 +117,8 @@ impl Sender {
 struct Idle {
     sender: Sender,
     since: Instant,
+    /// The runtime of the connection's task. Requests on other runtimes would need a thread switch to use it.
+    runtime: runtime::Id,
     /// Whether the pod is known to keep the connection open after a response.
     is_persistent: bool,
 }
@@ -193,15 +199,18 @@ impl Pool {
     }
 
     fn take(&self, to: &Peer) -> Option<Idle> {
-        let mut idle = self.0.lock();
+        let (runtime, mut idle) = (Handle::current().id(), self.0.lock());
         let kept = idle.get_mut(to)?;
         // Reuse the most recent connection, so that surplus connections expire.
-        while let Some(last) = kept.pop() {
+        while let Some(at) = kept.iter().rposition(|one| one.runtime == runtime) {
+            let last = kept.remove(at);
             if !last.sender.is_closed() && last.since.elapsed() < limits::IDLE_TIMEOUT {
                 return Some(last);
             }
         }
-        idle.remove(to);
+        if kept.is_empty() {
+            idle.remove(to);
+        }
         None
     }
 
@@ -303,7 +312,7 @@ impl BackendBody {
         let mut idle = pool.0.lock();
         let kept = idle.entry(to).or_default();
         if kept.len() < limits::IDLE_PER_POD_MAX {
-            kept.push(Idle { sender, since: Instant::now(), is_persistent });
+            kept.push(Idle { sender, since: Instant::now(), runtime: Handle::current().id(), is_persistent });
         }
     }
 }
