@@ -8,6 +8,9 @@ use std::hash::{BuildHasher as _, RandomState};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Map, Value};
 
+/// Multiplying a word of one-byte flags by this turns the flags into their running totals.
+const ONES: u64 = u64::from_le_bytes([1; 8]);
+
 /// The fields of an object to parse. A path that passes through a list applies to each item.
 #[derive(Clone, Debug)]
 pub struct Selection {
@@ -223,7 +226,7 @@ fn each_field<'t>(
     rest.strip_prefix('}')
 }
 
-fn split_key(text: &str) -> Option<(&str, &str)> {
+pub(crate) fn split_key(text: &str) -> Option<(&str, &str)> {
     let text = text.strip_prefix('"')?;
     let (key, rest) = text.split_at(memchr::memchr2(b'"', b'\\', text.as_bytes())?);
     Some((key, rest.strip_prefix("\":")?))
@@ -237,8 +240,11 @@ fn parse<'t, T: Deserialize<'t>>(text: &'t str) -> Option<(T, &'t str)> {
 }
 
 /// Skips the JSON value at the start of `text`, and returns the remaining text.
-fn skip(text: &str) -> Option<&str> {
-    skip_list(text).or_else(|| parse::<IgnoredAny>(text).map(|(_, rest)| rest))
+pub(crate) fn skip(text: &str) -> Option<&str> {
+    match text.as_bytes().first()? {
+        b'[' | b'{' => skip_list(text).or_else(|| skip_container(text)),
+        _ => parse::<IgnoredAny>(text).map(|(_, rest)| rest),
+    }
 }
 
 /// Skips a JSON array by jumping between brackets. This is fast because most of a pod's JSON is in arrays
@@ -269,6 +275,64 @@ fn skip_list(text: &str) -> Option<&str> {
     None
 }
 
+/// Skips a JSON object or array by counting its brackets. A parser is several times slower, because it
+/// branches on every token.
+fn skip_container(text: &str) -> Option<&str> {
+    let mut depth = 1;
+    brackets(text.strip_prefix(['{', '['])?.as_bytes()).enumerate().find_map(|(word, (opened, closed))| {
+        // A word has at most eight closing brackets, so capping the depth only makes it fit in a byte.
+        let ends = flags_of((depth.min(9) * ONES + opened) ^ closed, 0);
+        if ends != 0 {
+            return text.get(2 + 8 * word + ends.trailing_zeros() as usize / 8..);
+        }
+        depth = depth + (opened >> 56) - (closed >> 56);
+        None
+    })
+}
+
+/// Counts the opening and the closing brackets outside strings, in each eight bytes of `json`. Byte `n` of a
+/// little-endian count covers the first `n + 1` of those bytes, so `count >> 56` is their total.
+pub(crate) fn brackets(json: &[u8]) -> impl Iterator<Item = (u64, u64)> {
+    let (words, rest) = json.as_chunks::<8>();
+    let last = std::iter::once_with(|| std::array::from_fn(|at| rest.get(at).copied().unwrap_or(b' ')));
+    let (mut in_string, mut escapes) = (0_u64, 0_u64);
+    words.iter().copied().chain(last).map(u64::from_le_bytes).map(move |word| {
+        let carried = escapes >> 56;
+        escapes = flags_of(word, b'\\') & !carried;
+        // In a run of backslashes, every second one is escaped and starts no escape sequence.
+        while let repeated @ 1.. = escapes & (escapes << 8) {
+            escapes ^= 1 << repeated.trailing_zeros();
+        }
+        let quotes = flags_of(word, b'"') & !((escapes << 8) | carried);
+        in_string = (quotes + (in_string >> 56)).wrapping_mul(ONES) & ONES;
+        // Setting this bit turns square brackets into braces.
+        let folded = word | (ONES * 0x20);
+        let count = |brace: u8| (flags_of(folded, brace) & !in_string).wrapping_mul(ONES);
+        (count(b'{'), count(b'}'))
+    })
+}
+
+/// Returns a word whose bytes are 1 where `word` contains `byte`, and 0 elsewhere.
+fn flags_of(word: u64, byte: u8) -> u64 {
+    const LOW_BITS: u64 = ONES * 0x7f;
+    let difference = word ^ (ONES * u64::from(byte));
+    (!(((difference & LOW_BITS) + LOW_BITS) | difference) >> 7) & ONES
+}
+
+/// Returns the number of leading bytes that `a` and `b` share.
+#[inline]
+pub fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+    let blocks = a.as_chunks::<32>().0.iter().zip(b.as_chunks::<32>().0);
+    let mut at = 32 * blocks.take_while(|(a, b)| a == b).count();
+    while let (Some(a), Some(b)) = (a[at..].first_chunk(), b[at..].first_chunk()) {
+        match u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b) {
+            0 => at += 8,
+            difference => return at + difference.trailing_zeros() as usize / 8,
+        }
+    }
+    at + a[at..].iter().zip(&b[at..]).take_while(|(a, b)| a == b).count()
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -276,13 +340,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_skipped_list_ends_at_its_own_bracket() {
+    fn a_skipped_container_ends_at_its_own_bracket() {
         let alphabet = ["[", "]", "\"", "\\", "\n", "é"];
         for number in 0..6_usize.pow(4) {
             let string: String = (0..4).map(|place| alphabet[number / 6_usize.pow(place) % 6]).collect();
             let text = format!("{},[]]", json!([string, [[], {"a": [string]}], "]"]));
             assert_eq!(skip(&text), Some(",[]]"), "{text}");
             assert_eq!(skip_list(&text).is_none(), string.contains('\\'), "{text}");
+            let nested = (0..number % 20).fold(json!(string), |inner, _| json!({"}": inner}));
+            let rest = &",[]]"[..number % 5];
+            assert_eq!(skip_container(&format!("{}{rest}", json!({&string: nested}))), Some(rest));
+        }
+    }
+
+    #[test]
+    fn a_common_prefix_ends_at_the_first_difference() {
+        for length in 0..100 {
+            let mut other = [0; 100];
+            other[length] = 1;
+            assert_eq!(
+                (common_prefix(&[0; 100], &other), common_prefix(&other, &other[..length])),
+                (length, length)
+            );
         }
     }
 

@@ -15,6 +15,8 @@
 
 use std::ops::Range;
 
+use api::scan::common_prefix;
+
 /// The size in bytes of the hashed window used to find matches in the base. Shorter sequences repeat too
 /// often in JSON.
 const WINDOW: usize = 16;
@@ -28,11 +30,11 @@ const INDEX_BITS: u32 = 11;
 /// Encodes `text` against `base` in linear time. Returns `None` if the delta exceeds `bytes_max` or an input
 /// exceeds 64 KiB.
 pub(crate) fn encode(base: &[u8], text: &[u8], bytes_max: usize) -> Option<Box<[u8]>> {
+    // With this check, every offset in the base fits in the index.
+    u16::try_from(base.len()).ok()?;
     let mut index = [0u16; 1 << INDEX_BITS];
-    let mut at = 0;
-    while let Some(window) = base[at..].first_chunk() {
-        index[hash(window)] = u16::try_from(at).ok()?;
-        at += STRIDE;
+    for (at, words) in base.as_chunks::<STRIDE>().0.windows(WINDOW / STRIDE).enumerate() {
+        index[hash(words.as_flattened().first_chunk()?)] = (at * STRIDE) as u16;
     }
     let mut delta = Vec::with_capacity(bytes_max);
     put(&mut delta, text.len())?;
@@ -42,13 +44,16 @@ pub(crate) fn encode(base: &[u8], text: &[u8], bytes_max: usize) -> Option<Box<[
     while let Some(window) = text[at..].first_chunk::<WINDOW>() {
         // Nearly every match candidate inside a literal run fails, so compare the first 8 bytes as a fast
         // check.
-        let matching = |from: usize| match base.get(from..) {
-            Some(rest) if rest.first_chunk::<8>() == window.first_chunk() => common_prefix(rest, &text[at..]),
-            _ => 0,
-        };
+        let is_candidate = |from: usize| base.get(from..from + 8) == Some(&window[..8]);
         let indexed = usize::from(index[hash(window)]);
-        let other = if indexed == aligned { 0 } else { matching(indexed) };
-        let (length, from) = (matching(aligned), aligned).max((other, indexed));
+        let mut best = (0, 0);
+        if is_candidate(aligned) {
+            best = (common_prefix(&base[aligned..], &text[at..]), aligned);
+        }
+        if is_candidate(indexed) && indexed != aligned {
+            best = best.max((common_prefix(&base[indexed..], &text[at..]), indexed));
+        }
+        let (length, from) = best;
         if length >= COPY_MIN {
             let before = base[..from].iter().rev().zip(text[literal..at].iter().rev());
             let back = before.take_while(|(a, b)| a == b).count();
@@ -117,12 +122,6 @@ fn hash(window: &[u8; WINDOW]) -> usize {
     let window = u128::from_le_bytes(*window);
     let folded = (window as u64).rotate_left(29) ^ (window >> 64) as u64;
     (folded.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - INDEX_BITS)) as usize
-}
-
-fn common_prefix(a: &[u8], b: &[u8]) -> usize {
-    let words = a.as_chunks::<16>().0.iter().zip(b.as_chunks::<16>().0);
-    let whole = 16 * words.take_while(|(a, b)| a == b).count();
-    whole + a[whole..].iter().zip(&b[whole..]).take_while(|(a, b)| a == b).count()
 }
 
 #[cfg(test)]

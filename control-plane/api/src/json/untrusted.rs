@@ -14,6 +14,7 @@ use serde::{
 use serde_json::Value;
 
 use super::NUMBER_KEY;
+use crate::scan;
 
 const RAW_VALUE_KEY: &str = "$serde_json::private::RawValue";
 
@@ -89,36 +90,12 @@ pub fn repaired(json: &[u8]) -> Option<Vec<u8>> {
 /// Checks the depth of a well-formed document eight bytes at a time, which is many times faster than visiting
 /// its tokens. Returns `false` if the document is nested too deeply or nearly so.
 fn is_clearly_shallow(json: &[u8]) -> bool {
-    // Each byte of a word holds one flag. Multiplying by `ONES` turns the flags into their running totals.
-    const ONES: u64 = u64::from_le_bytes([1; 8]);
-    const LOW_BITS: u64 = ONES * 0x7f;
-    let find = |word: u64, byte: u8| {
-        let difference = word ^ (ONES * u64::from(byte));
-        (!(((difference & LOW_BITS) + LOW_BITS) | difference) >> 7) & ONES
-    };
-    let last = |flags: u64| flags >> 56;
-    let count = |flags: u64| last(flags.wrapping_mul(ONES)) as usize;
-    let (mut depth, mut in_string, mut escapes) = (0_usize, 0_u64, 0_u64);
-    for bytes in json.as_chunks::<8>().0 {
-        let word = u64::from_le_bytes(*bytes);
-        let carried = last(escapes);
-        escapes = find(word, b'\\') & !carried;
-        // In a run of backslashes, every second one is escaped and starts no escape sequence.
-        while let repeated @ 1.. = escapes & (escapes << 8) {
-            escapes ^= 1 << repeated.trailing_zeros();
-        }
-        let quotes = find(word, b'"') & !((escapes << 8) | carried);
-        in_string = (quotes + last(in_string)).wrapping_mul(ONES) & ONES;
-        // Setting this bit turns square brackets into braces.
-        let folded = word | (ONES * 0x20);
-        depth += count(find(folded, b'{') & !in_string);
-        // The margin covers the bytes after the last full word.
-        if depth + bytes.len() > STORED_DEPTH_MAX {
-            return false;
-        }
-        depth = depth.saturating_sub(count(find(folded, b'}') & !in_string));
-    }
-    true
+    let mut depth = 0_usize;
+    scan::brackets(json).all(|(opened, closed)| {
+        let highest = depth + (opened >> 56) as usize;
+        depth = highest.saturating_sub((closed >> 56) as usize);
+        highest <= STORED_DEPTH_MAX
+    })
 }
 
 /// Rejects a key that `serde_json` reserves.

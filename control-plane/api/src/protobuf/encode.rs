@@ -318,6 +318,11 @@ impl Value<'_> {
         }
     }
 
+    /// Whether the value is encoded as its JSON text.
+    pub(super) fn is_raw(&self) -> bool {
+        matches!(self.shape(), Shape::Any) && self.union().is_none()
+    }
+
     /// Encodes a JSON integer according to the field's type.
     fn integer(self, value: i64) {
         match self.shape() {
@@ -353,7 +358,7 @@ impl<'de> DeserializeSeed<'de> for Value<'_> {
             self.out.end_unless_empty(open);
             return Ok(());
         }
-        if matches!(self.shape(), Shape::Any) && self.union().is_none() {
+        if self.is_raw() {
             let raw = <&RawValue>::deserialize(deserializer)?;
             if raw.get() != "null" {
                 self.out.message(self.number(), |out| out.bytes(1, raw.get().as_bytes()));
