@@ -8,6 +8,7 @@ use std::{
 };
 
 use api::quantity::Quantity;
+use client::informer::Selection;
 use k8s_openapi::{
     api::core::v1::{Container, ContainerPort, Pod, PodSpec, PodStatus, ResourceRequirements, Volume},
     apimachinery::pkg::{api::resource::Quantity as Text, apis::meta::v1::ObjectMeta},
@@ -89,6 +90,11 @@ pub fn regular(pod: &Pod) -> &[Container] {
 pub fn ephemeral(pod: &Pod) -> Vec<Container> {
     let all = of(pod).ephemeral_containers.iter().flatten();
     all.filter_map(|e| api::json::from_value(serde_json::to_value(e).ok()?).ok()).collect()
+}
+
+/// Selects the objects that are bound to a node.
+pub fn on_node(name: &str) -> Selection {
+    Selection::of_fields(&format!("spec.nodeName={name}"))
 }
 
 /// Returns the volumes to set up. Like the kubelet, this omits volumes that no container uses, so they cannot

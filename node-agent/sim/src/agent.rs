@@ -10,14 +10,14 @@ use client::{
     typed::resource_of,
 };
 use k8s_openapi::api::{
-    core::v1::{Namespace, Node},
+    core::v1::{Namespace, Node, Pod},
     discovery::v1::EndpointSlice,
     networking::v1::{Ingress, NetworkPolicy, ServiceCIDR},
 };
 use node_agent::{Agent, Error};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Machine, SIMULATED, limits};
+use crate::{Machine, SIMULATED, limits, trim::trim};
 
 /// The root directory of a simulated agent. No file can exist below it, which prevents accidental access to
 /// the host's filesystem.
@@ -62,6 +62,10 @@ impl Machine {
         let shutdown = shutdown.child_token();
         let _stop = shutdown.clone().drop_guard();
         let own = Informers::new(Arc::clone(&objects), shutdown.clone());
+        if !self.has_disk() {
+            let pods = own.select::<Pod>(node_agent::spec::on_node(self.name()));
+            pods.decode_with(|json, _| api::json::from_str(json).ok().map(trim));
+        }
         let cluster = match watches {
             Watches::Shared(informers) => informers,
             Watches::Own => {

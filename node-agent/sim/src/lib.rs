@@ -39,6 +39,7 @@ mod runtime;
 mod state;
 #[cfg(test)]
 mod tests;
+mod trim;
 
 pub use agent::Watches;
 pub use client::nodes::SIMULATED;

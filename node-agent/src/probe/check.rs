@@ -45,7 +45,7 @@ pub enum ProbeResult {
 pub struct Subject {
     /// The runtime, for exec probes.
     pub runtime: Arc<dyn cri::Runtime>,
-    /// The container's specification.
+    /// The [fields](super::subset) of the container's specification that probes need.
     pub container: Arc<Container>,
     /// The ID of the container instance.
     pub container_id: String,

@@ -73,6 +73,21 @@ pub fn has_any(container: &Container) -> bool {
     PROBE_KINDS.iter().any(|probe_kind| probe_kind.of(container).is_some())
 }
 
+/// Copies the fields of a container that its probes read. The copy lives as long as the container, and the
+/// environment of a real application takes tens of kilobytes.
+pub(crate) fn subset(container: &Container) -> Container {
+    let has_exec = PROBE_KINDS.iter().filter_map(|kind| kind.of(container)).any(|probe| probe.exec.is_some());
+    Container {
+        name: container.name.clone(),
+        ports: container.ports.clone(),
+        env: container.env.as_ref().filter(|_| has_exec).cloned(),
+        startup_probe: container.startup_probe.clone(),
+        liveness_probe: container.liveness_probe.clone(),
+        readiness_probe: container.readiness_probe.clone(),
+        ..Container::default()
+    }
+}
+
 /// A callback that receives the container name and the result of each probe.
 pub type Report = Arc<dyn Fn(&str, ProbeKind, &ProbeResult) + Send + Sync>;
 

@@ -93,7 +93,7 @@ impl Update {
 
 impl Reflector {
     /// Lists and watches the resource until shutdown or until the informer is stopped.
-    pub(super) async fn run(self, shutdown: CancellationToken) {
+    pub(super) async fn run(&self, shutdown: CancellationToken) {
         let follow = Box::pin(self.follow());
         if shutdown.run_until_cancelled(self.informer.stop.run_until_cancelled(follow)).await.is_some() {
             // Unblock callers that are waiting for the initial sync.

@@ -8,7 +8,7 @@ use std::{
     any::Any,
     borrow::Borrow,
     cmp::Ordering,
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap},
     ops::Bound,
     sync::Arc,
 };
@@ -50,13 +50,15 @@ pub(super) struct AnyChange {
 
 pub(super) struct Store {
     objects: BTreeSet<Entry>,
-    indexes: BTreeMap<&'static str, Index>,
+    /// A list, because a map's first node takes a kilobyte, and a node has an informer per referenced object.
+    indexes: Vec<Index>,
     pub(super) share: Option<Share>,
     pub(super) fast_decode: Option<FastDecode>,
     revision: u64,
 }
 
 struct Index {
+    name: &'static str,
     values: Values,
     entries: HashMap<String, BTreeSet<Entry>>,
 }
@@ -65,7 +67,7 @@ impl Default for Store {
     fn default() -> Self {
         let mut store = Self {
             objects: BTreeSet::new(),
-            indexes: BTreeMap::new(),
+            indexes: Vec::with_capacity(1),
             share: None,
             fast_decode: None,
             revision: 0,
@@ -107,7 +109,7 @@ impl Store {
     }
 
     pub(super) fn index_values(&self, index: &str) -> BTreeSet<String> {
-        self.indexes.get(index).into_iter().flat_map(|index| index.entries.keys()).cloned().collect()
+        self.index(index).into_iter().flat_map(|index| index.entries.keys()).cloned().collect()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -123,12 +125,12 @@ impl Store {
     }
 
     pub(super) fn add_index(&mut self, name: &'static str, values: Values) {
-        if self.indexes.contains_key(name) {
+        if self.index(name).is_some() {
             return;
         }
-        let mut index = Index { values, entries: HashMap::new() };
+        let mut index = Index { name, values, entries: HashMap::new() };
         index.fill(&self.objects);
-        self.indexes.insert(name, index);
+        self.indexes.push(index);
     }
 
     /// Inserts or updates an object. Does nothing if its UID and resource version are unchanged.
@@ -152,7 +154,7 @@ impl Store {
                 share_unique(share, &mut object, &*other);
             }
         }
-        for index in self.indexes.values_mut() {
+        for index in &mut self.indexes {
             index.put(old.as_ref(), &object);
         }
         self.objects.replace(Entry(object.clone()));
@@ -163,7 +165,7 @@ impl Store {
     pub(super) fn remove(&mut self, key: &ObjectKey, revision: u64) -> Option<AnyChange> {
         self.advance(revision);
         let Entry(old) = self.objects.take::<dyn Named>(&(key.namespace.as_str(), key.name.as_str()))?;
-        for index in self.indexes.values_mut() {
+        for index in &mut self.indexes {
             index.remove(&*old, index.values_of(&*old));
         }
         Some(AnyChange { old: Some(old), new: None })
@@ -188,15 +190,19 @@ impl Store {
     /// instead of dozens.
     fn fill(&mut self, objects: Vec<Arc<dyn Stored>>, revision: u64) -> Vec<AnyChange> {
         self.objects = objects.into_iter().map(Entry).collect();
-        for index in self.indexes.values_mut() {
+        for index in &mut self.indexes {
             index.fill(&self.objects);
         }
         self.revision = revision;
         self.objects.iter().map(|entry| AnyChange { old: None, new: Some(entry.object()) }).collect()
     }
 
+    fn index(&self, name: &str) -> Option<&Index> {
+        self.indexes.iter().find(|index| index.name == name)
+    }
+
     fn indexed(&self, index: &str, value: &str) -> Option<&BTreeSet<Entry>> {
-        self.indexes.get(index)?.entries.get(value)
+        self.index(index)?.entries.get(value)
     }
 }
 

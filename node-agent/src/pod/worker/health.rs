@@ -76,7 +76,7 @@ impl Worker {
         Some(ProbeTarget {
             subject: Subject {
                 runtime: Arc::clone(&self.shared.runtime),
-                container: Arc::new(spec.into_owned()),
+                container: Arc::new(probe::subset(&spec)),
                 container_id: container.id.clone(),
                 pod_uid: self.uid.clone(),
                 pauses: self.shared.probe_pauses.clone(),
