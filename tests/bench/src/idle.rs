@@ -164,7 +164,7 @@ struct Meter {
 impl Meter {
     fn start(machines: u16, role: Role, pids: Vec<u32>) -> anyhow::Result<Self> {
         ensure!(pids.len() >= machines.into(), "a server or an agent is not running");
-        let (cpu, written) = (process::cpu_of(&pids)?, written_by(&pids)?);
+        let (cpu, written) = (process::cpu_of(&pids)?, process::written_by(&pids)?);
         Ok(Self { machines, role, pids, begin: Instant::now(), cpu, written })
     }
 
@@ -180,16 +180,12 @@ impl Meter {
             (Anonymous, anonymous as f64 / 1e6),
             (File, file as f64 / 1e6),
             (Cpu, process::cpu_of(&pids)?.saturating_sub(cpu).as_secs_f64() * 1000.0 / machine_seconds),
-            (Written, (written_by(&pids)? - written) as f64 / 1e6 * 86_400.0 / machine_seconds),
+            (Written, (process::written_by(&pids)? - written) as f64 / 1e6 * 86_400.0 / machine_seconds),
         ] {
             figures.note((machines, role, metric), 0, value);
         }
         Ok(())
     }
-}
-
-fn written_by(pids: &[u32]) -> anyhow::Result<u64> {
-    pids.iter().map(|&pid| process::written(pid)).sum()
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ enum Program {
     ThreeServers(scale::three_servers::Options),
     Idle(bench::idle::Options),
     Overhead(bench::overhead::Options),
-    /// Run simulated nodes for the `scale` benchmark
+    /// Run a peer's simulated nodes for the `scale` and `three-servers` benchmarks
     #[command(hide = true)]
     SimulatedNodes(scale::nodes::Options),
     /// A no-op gRPC server, as the baseline for `store`

@@ -112,6 +112,11 @@ pub fn written(pid: u32) -> anyhow::Result<u64> {
     parse_written(&text).with_context(|| format!("{path} has no write_bytes"))
 }
 
+/// The sum of [`written`] over several processes.
+pub fn written_by(pids: &[u32]) -> anyhow::Result<u64> {
+    pids.iter().map(|&pid| written(pid)).sum()
+}
+
 fn parse_written(io: &str) -> Option<u64> {
     io.lines().find_map(|line| line.strip_prefix("write_bytes:"))?.trim().parse().ok()
 }

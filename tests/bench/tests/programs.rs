@@ -104,11 +104,20 @@ fn a_small_cluster_is_measured_and_drawn() {
 fn three_servers_are_measured_for_the_report() {
     harness::isolate().unwrap();
     let root = tempfile::tempdir().unwrap();
-    let template = "\n## Servers\n{{bench three-servers --quick --no-peer}}\n";
+    let template = "\n## Servers\n{{bench small: three-servers --quick --no-peer --churn=10}}\n";
     std::fs::create_dir_all(root.path().join("tests/bench")).unwrap();
     std::fs::write(root.path().join("tests/bench/page.md"), template).unwrap();
     std::fs::write(root.path().join("README.md"), "").unwrap();
     harness::process::output(bench().args(["report", "--commit=test"]).current_dir(&root)).unwrap();
     let page = std::fs::read_to_string(root.path().join("docs/performance.md")).unwrap();
-    assert!(page.contains("| CPU per pod until Ready |") && page.contains("| failover "), "{page}");
+    for row in [
+        "| CPU per pod until Ready |",
+        "| idle disk writes ",
+        " after churn |",
+        "| size of a backup |",
+        "| failover ",
+    ] {
+        assert!(page.contains(row), "no {row:?} in: {page}");
+    }
+    assert!(root.path().join("tests/bench/results/small.json").exists());
 }

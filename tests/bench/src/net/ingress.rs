@@ -23,8 +23,10 @@ use crate::load::{self, Until};
 const HOST: &str = "bench.example";
 const BODY_BYTES: usize = 1024;
 const CONNECTIONS: usize = 32;
-/// The HTTP and HTTPS ports of Kontiki, then those of nginx.
-const PORTS: [[u16; 2]; 2] = [[80, 443], [8080, 8443]];
+/// The HTTP and HTTPS ports of each proxy.
+const KONTIKI_PORTS: [u16; 2] = [80, 443];
+const NGINX_PORTS: [u16; 2] = [8080, 8443];
+const TRAEFIK_PORTS: [u16; 2] = [9080, 9443];
 
 trait Stream: AsyncRead + AsyncWrite + Unpin {}
 
@@ -42,11 +44,16 @@ pub async fn measure(node: &Node, run_config: RunConfig, figures: &mut Figures) 
     let ingress = json!({"metadata": {"name": "origin", "annotations": {"kontiki.io/ssl-redirect": "false"}},
         "spec": {"tls": [{"secretName": "origin"}], "rules": [{"host": HOST, "http": {"paths": [path]}}]}});
     node.create("networking.k8s.io/v1", "Ingress", ingress).await?;
-    let nginx = nginx(node, origin, &certificate, &key)?;
-    let pids: Vec<u32> = [node.child("kontiki-ingress").await?]
-        .into_iter()
-        .chain(nginx.as_ref().map(|peer| peer.pid))
-        .collect();
+    let (certificate, key) = (node.file("tls.crt", &certificate)?, node.file("tls.key", &key)?);
+    let peers = [
+        (nginx(node, origin, &certificate, &key)?, NGINX_PORTS, [Figure::NginxPlain, Figure::NginxTls]),
+        (
+            traefik(node, origin, &certificate, &key)?,
+            TRAEFIK_PORTS,
+            [Figure::TraefikPlain, Figure::TraefikTls],
+        ),
+    ];
+    let kontiki = node.child("kontiki-ingress").await?;
 
     let mut roots = RootCertStore::empty();
     roots.add(generated.cert.der().clone())?;
@@ -54,15 +61,14 @@ pub async fn measure(node: &Node, run_config: RunConfig, figures: &mut Figures) 
         .with_protocol_versions(&[&rustls::version::TLS13])?;
     let tls = TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));
     for _ in 0..run_config.rounds {
-        for (kind, (figure, tls)) in
-            [(Figure::Plain, None), (Figure::Tls, Some(&tls))].into_iter().enumerate()
-        {
-            for (side, pid) in pids.iter().enumerate() {
-                figures.note(
-                    figure,
-                    side,
-                    turn(*pid, (node.address, PORTS[side][kind]), tls, run_config).await?,
-                );
+        for (kind, tls) in [None, Some(&tls)].into_iter().enumerate() {
+            let ours = turn(kontiki, (node.address, KONTIKI_PORTS[kind]), tls, run_config).await?;
+            for (peer, ports, rows) in &peers {
+                figures.note(rows[kind], 0, ours);
+                if let Some(peer) = peer {
+                    let theirs = turn(peer.pid, (node.address, ports[kind]), tls, run_config).await?;
+                    figures.note(rows[kind], 1, theirs);
+                }
             }
         }
     }
@@ -73,8 +79,7 @@ pub async fn measure(node: &Node, run_config: RunConfig, figures: &mut Figures) 
 /// log. Unlike Kontiki, it keeps no metrics and no per-client memory accounts.
 fn nginx(node: &Node, origin: u16, certificate: &str, key: &str) -> anyhow::Result<Option<Peer>> {
     let Some(program) = find_peer("nginx") else { return Ok(None) };
-    let (certificate, key, [plain, secure]) =
-        (node.file("tls.crt", certificate)?, node.file("tls.key", key)?, PORTS[1]);
+    let [plain, secure] = NGINX_PORTS;
     let directories = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|of| format!("{of}_temp_path {of};"))
         .concat();
@@ -109,6 +114,34 @@ fn nginx(node: &Node, origin: u16, certificate: &str, key: &str) -> anyhow::Resu
         }}"
     );
     node.spawn(&program, &["-p", ".", "-e", "stderr", "-c", &node.file("nginx.conf", &config)?]).map(Some)
+}
+
+/// Starts Traefik. Like Kontiki, it keeps metrics per backend and writes no access log. It sets its own
+/// forwarding headers and HSTS, but cannot generate request IDs.
+fn traefik(node: &Node, origin: u16, certificate: &str, key: &str) -> anyhow::Result<Option<Peer>> {
+    let Some(program) = find_peer("traefik") else { return Ok(None) };
+    let rule = format!("Host(`{HOST}`) && PathPrefix(`/`)");
+    let routes = json!({
+        "http": {
+            "routers": {
+                "plain": {"entryPoints": ["plain"], "rule": rule, "service": "origin"},
+                "secure": {"entryPoints": ["secure"], "rule": rule, "service": "origin", "tls": {}, "middlewares": ["hsts"]},
+            },
+            "middlewares": {"hsts": {"headers": {"stsSeconds": 31_536_000, "stsIncludeSubdomains": true}}},
+            "services": {"origin": {"loadBalancer": {"servers": [{"url": format!("http://{}:{origin}", node.outside)}]}}},
+        },
+        "tls": {"certificates": [{"certFile": certificate, "keyFile": key}]},
+    });
+    let [plain, secure] = TRAEFIK_PORTS.map(|port| json!({"address": format!(":{port}")}));
+    let config = json!({
+        "global": {"checkNewVersion": false},
+        "entryPoints": {"plain": plain, "secure": secure},
+        "providers": {"file": {"filename": node.file("routes.yaml", &routes.to_string())?}},
+        "serversTransport": {"maxIdleConnsPerHost": 320},
+        // Without manual routing, Traefik would serve its metrics on nginx's port.
+        "metrics": {"prometheus": {"addEntryPointsLabels": false, "manualRouting": true}},
+    });
+    node.spawn(&program, &["--configFile", &node.file("traefik.yaml", &config.to_string())?]).map(Some)
 }
 
 /// Measures the server's CPU time per request, in microseconds.

@@ -1,5 +1,5 @@
-//! Node networking benchmark. Compares ingress with nginx, DNS with CoreDNS, and the service proxy with
-//! kube-proxy.
+//! Node networking benchmark. Compares ingress with nginx and Traefik, DNS with CoreDNS, and the service
+//! proxy with kube-proxy.
 //!
 //! The node and the reference implementations run in the same dedicated network namespace. The load generator
 //! and the origin server, which stands in for pods, run outside that namespace. Kontiki's CPU time covers the
@@ -25,8 +25,8 @@ use crate::{
 
 /// Measure ingress and DNS CPU per request, and how fast Service updates reach the kernel
 ///
-/// The binaries to compare with are looked up in PATH or set by the NGINX, COREDNS and KUBE_PROXY environment
-/// variables.
+/// The binaries to compare with are looked up in PATH or set by the NGINX, TRAEFIK, COREDNS and KUBE_PROXY
+/// environment variables.
 #[derive(Args)]
 pub struct Options {
     /// Number of Services in the cluster
@@ -63,8 +63,10 @@ struct RunConfig {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Figure {
-    Plain,
-    Tls,
+    NginxPlain,
+    NginxTls,
+    TraefikPlain,
+    TraefikTls,
     Query,
     Start,
     Change,
@@ -73,9 +75,11 @@ enum Figure {
 
 type Figures = crate::figures::Figures<Figure>;
 
-const ROWS: [Row<Figure>; 6] = [
-    Row::new(Figure::Plain, "ingress", "CPU per ingress request, HTTP", "us", Goal::AtMost(1.0)),
-    Row::new(Figure::Tls, "ingress", "CPU per ingress request, HTTPS", "us", Goal::AtMost(1.0)),
+const ROWS: [Row<Figure>; 8] = [
+    Row::new(Figure::NginxPlain, "ingress", "CPU per HTTP request, against nginx", "us", Goal::AtMost(1.0)),
+    Row::new(Figure::NginxTls, "ingress", "CPU per HTTPS request, against nginx", "us", Goal::AtMost(1.0)),
+    Row::new(Figure::TraefikPlain, "ingress", "CPU per HTTP request, against Traefik", "us", Goal::None),
+    Row::new(Figure::TraefikTls, "ingress", "CPU per HTTPS request, against Traefik", "us", Goal::None),
     Row::new(Figure::Query, "dns", "CPU per DNS query", "us", Goal::AtMost(0.25)),
     Row::new(Figure::Start, "services", "start until all Services work", "ms", Goal::AtMost(0.05)),
     Row::new(Figure::Change, "services", "p99 from an endpoint change to traffic", "ms", Goal::AtMost(0.15)),
@@ -83,7 +87,8 @@ const ROWS: [Row<Figure>; 6] = [
 ];
 
 /// The peers, and the flags that print their versions.
-const PEERS: [(&str, &str); 3] = [("nginx", "-v"), ("CoreDNS", "-version"), ("kube-proxy", "--version")];
+const PEERS: [(&str, &str); 4] =
+    [("nginx", "-v"), ("Traefik", "version"), ("CoreDNS", "-version"), ("kube-proxy", "--version")];
 
 /// Runs the benchmark.
 pub async fn run(options: Options) -> anyhow::Result<Results> {

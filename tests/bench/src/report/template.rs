@@ -3,6 +3,7 @@
 //! | placeholder | replaced by |
 //! |---|---|
 //! | `{{bench NAME --OPTION=VALUE...}}` | the chart and the table of that benchmark; at most one per section |
+//! | `{{bench ALIAS: NAME --OPTION=VALUE...}}` | the same, with its results saved as `ALIAS`, so that a benchmark can be shown at several sizes |
 //! | `{{OPTION}}` | the value of that option in the same section |
 //! | `{{subject}}` | the binary and the machine |
 //! | `{{losses}}` | the rows in which a peer is ahead |
@@ -13,8 +14,9 @@ pub(super) const HEADING: &str = "\n## ";
 /// A section that shows a benchmark.
 pub(super) struct Benchmark<'a> {
     pub(super) title: &'a str,
+    /// The name of the results: the alias, or else the benchmark's name.
     pub(super) name: &'a str,
-    /// The name followed by the options.
+    /// The benchmark's name followed by the options.
     pub(super) command: &'a str,
 }
 
@@ -24,14 +26,16 @@ pub(super) fn benchmarks(template: &str) -> impl Iterator<Item = Benchmark<'_>> 
 
 impl<'a> Benchmark<'a> {
     pub(super) fn parse(section: &'a str) -> Option<Self> {
-        let command = section.lines().find_map(|line| line.strip_prefix("{{bench ")?.strip_suffix("}}"))?;
-        Some(Self { title: section.lines().next()?, name: command.split(' ').next()?, command })
+        let text = section.lines().find_map(|line| line.strip_prefix("{{bench ")?.strip_suffix("}}"))?;
+        let (name, command) = text.split_once(": ").unwrap_or((text.split(' ').next()?, text));
+        Some(Self { title: section.lines().next()?, name, command })
     }
 
     /// Replaces the placeholders of this benchmark's section.
     pub(super) fn expand(&self, section: &str, results: &str) -> String {
         let options = self.command.split(' ').filter_map(|word| word.strip_prefix("--")?.split_once('='));
         let section = fill(section, &format!("bench {}", self.command), results);
+        let section = fill(&section, &format!("bench {}: {}", self.name, self.command), results);
         options.fold(section, |section, (name, value)| fill(&section, name, value))
     }
 }

@@ -9,12 +9,14 @@ use std::{
 use anyhow::{Context, bail, ensure};
 use api::{
     Status,
-    objects::{Objects, PatchType, Target, WriteOptions},
+    objects::{Objects, PatchType, Target, WatchEvent, WatchOptions, WriteOptions},
     status::Reason,
 };
 use bytes::Bytes;
+use futures::TryStreamExt as _;
+use harness::process::Process;
 use serde_json::{Value, json};
-use tokio::{process::Child, time::sleep};
+use tokio::time::{sleep, timeout};
 
 use super::{
     nodes,
@@ -30,9 +32,9 @@ use crate::{
 /// The cluster's processes, which are killed on drop.
 pub(super) struct Cluster {
     pub(super) nodes: usize,
-    /// The two processes that run the simulated nodes. The first runs 90% of the nodes. The second runs the
-    /// other 10% and is paused by the node-loss step.
-    pub(super) fleets: [Child; 2],
+    /// The processes that run the simulated nodes. The first runs 90% of the nodes. The second runs the other
+    /// 10%, if that is at least one node, and is paused by the node-loss step.
+    pub(super) fleets: Vec<Process>,
     pub(super) server: Server,
     pub(super) api: Rest,
     serial: Cell<usize>,
@@ -47,30 +49,19 @@ impl Cluster {
         watchers: usize,
     ) -> anyhow::Result<Self> {
         let server = Server::start_replicated(program, servers, false).await?;
-        let rest = !matches!(program, Program::Kontiki { .. });
-        let fleet = |first, count| {
-            nodes::Options {
-                servers: server.addresses.clone(),
-                pki: server.pki_dir(),
-                first,
-                count,
-                watchers,
-                rest,
-            }
-            .spawn()
-        };
         let most = nodes - nodes / 10;
-        let fleets = [fleet(0, most)?, fleet(most, nodes - most)?];
+        let fleets = [0..most, most..nodes].into_iter().filter(|range| !range.is_empty());
+        let fleets =
+            fleets.map(|range| nodes::spawn(program, &server, range, watchers)).collect::<Result<_, _>>()?;
         let api = Rest::new(&server.addresses, server.target.tls.as_ref());
         let cluster = Self { nodes, fleets, server, api, serial: Cell::new(0) };
         cluster.all_nodes_ready().await?;
         Ok(cluster)
     }
 
-    pub(super) async fn stop(mut self) -> anyhow::Result<()> {
+    pub(super) fn stop(mut self) -> anyhow::Result<()> {
         for fleet in &mut self.fleets {
-            ensure!(fleet.try_wait()?.is_none(), "the simulated nodes exited unexpectedly");
-            fleet.kill().await?;
+            ensure!(!fleet.has_exited()?, "the simulated nodes have exited: {}", fleet.log_tail());
         }
         Ok(())
     }
@@ -110,7 +101,7 @@ impl Cluster {
     /// Counts the nodes that are ready and untainted.
     pub(super) async fn ready_nodes(&self) -> anyhow::Result<usize> {
         let is_ready = |node: &[u8]| {
-            let node: Value = serde_json::from_slice(node).unwrap_or_default();
+            let node = parse(node).unwrap_or_default();
             let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
             node["spec"]["taints"][0].is_null()
                 && conditions.any(|one| one["type"] == "Ready" && one["status"] == "True")
@@ -123,7 +114,7 @@ impl Cluster {
     /// Maps each ready node to the last transition time of its `Ready` condition.
     pub(super) async fn ready_since(&self) -> anyhow::Result<BTreeMap<String, Value>> {
         let read = |node: &[u8]| {
-            let node: Value = serde_json::from_slice(node).ok()?;
+            let node = parse(node).ok()?;
             let mut conditions = node["status"]["conditions"].as_array()?.iter();
             let ready = conditions.find(|one| one["type"] == "Ready" && one["status"] == "True")?;
             Some((node["metadata"]["name"].as_str()?.to_owned(), ready["lastTransitionTime"].clone()))
@@ -136,7 +127,7 @@ impl Cluster {
     /// When each node last renewed its Lease.
     pub(super) async fn renewals(&self) -> anyhow::Result<BTreeMap<String, Value>> {
         let read = |lease: &[u8]| {
-            let lease: Value = serde_json::from_slice(lease).ok()?;
+            let lease = parse(lease).ok()?;
             Some((lease["metadata"]["name"].as_str()?.to_owned(), lease["spec"]["renewTime"].clone()))
         };
         let (scope, all) = (Kind::Lease.target("kube-node-lease", "").scope, Default::default());
@@ -144,8 +135,17 @@ impl Cluster {
         Ok(leases.items.iter().filter_map(|lease| read(lease)).collect())
     }
 
+    /// Waits for as long as the number of ready nodes keeps growing.
     pub(super) async fn all_nodes_ready(&self) -> anyhow::Result<()> {
-        until("all nodes to be ready", async || Ok(self.ready_nodes().await? == self.nodes)).await
+        let (mut most, mut since) = (0, Instant::now());
+        loop {
+            match self.ready_nodes().await? {
+                ready if ready == self.nodes => return Ok(()),
+                ready if ready > most => (most, since) = (ready, Instant::now()),
+                ready => ensure!(since.elapsed() < CONVERGE_MAX, "only {ready} nodes have become ready"),
+            }
+            sleep(CONVERGE_POLL.1).await;
+        }
     }
 
     /// Returns a unique name.
@@ -174,10 +174,43 @@ impl Cluster {
         self.rolled_out(workload).await
     }
 
+    /// Waits until a workload's pods are ready and up to date. Fails if its status stops changing.
     pub(super) async fn rolled_out(&self, workload: &Workload) -> anyhow::Result<()> {
-        let target = workload.target();
-        let is_ready = async || Ok(self.get(&target).await?.is_some_and(|object| workload.is_ready(&object)));
-        until(&format!("{workload:?} to be ready"), is_ready).await
+        let Target { scope, name, .. } = workload.target();
+        let options = WatchOptions { field_selector: format!("metadata.name={name}"), ..Default::default() };
+        let mut last = Value::Null;
+        let mut events = None;
+        loop {
+            // A watch ends if its server is killed, and a new one starts with the current state.
+            let change = async {
+                loop {
+                    let watch = match &mut events {
+                        Some(watch) => watch,
+                        None => events.insert(retry(|| self.api.watch(&scope, &options)).await?),
+                    };
+                    if let Ok(Some(WatchEvent::Added(body) | WatchEvent::Modified(body))) =
+                        watch.try_next().await
+                    {
+                        return parse(&body);
+                    }
+                    events = None;
+                    sleep(CONVERGE_POLL.0).await;
+                }
+            };
+            let mut object = timeout(CONVERGE_MAX, change)
+                .await
+                .with_context(|| format!("{workload:?} is stuck at {last}"))??;
+            if workload.is_ready(&object) {
+                return Ok(());
+            }
+            last = object["status"].take();
+        }
+    }
+
+    /// Replaces a workload's pods, and waits until the new ones are ready.
+    pub(super) async fn update(&self, workload: &Workload) -> anyhow::Result<()> {
+        self.patch(&workload.target(), &self.new_revision()).await?;
+        self.rolled_out(workload).await
     }
 
     /// The patch that makes a workload replace its pods.
@@ -187,7 +220,7 @@ impl Cluster {
 
     pub(super) async fn get(&self, target: &Target) -> anyhow::Result<Option<Value>> {
         match retry(|| self.api.get(target)).await {
-            Ok(body) => Ok(Some(serde_json::from_slice(&body)?)),
+            Ok(body) => Ok(Some(parse(&body)?)),
             Err(status) if status.is(Reason::NotFound) => Ok(None),
             Err(status) => Err(status).with_context(|| format!("reading {}", target.name)),
         }
@@ -213,6 +246,11 @@ impl Cluster {
         let deleted = retry(|| self.api.delete(target, Bytes::new(), &options)).await;
         deleted.map(drop).with_context(|| format!("deleting {}", target.name))
     }
+}
+
+/// Parses an object. `FromStr` is not generic, so it is optimized even if this crate is not.
+fn parse(json: &[u8]) -> anyhow::Result<Value> {
+    Ok(str::from_utf8(json)?.parse()?)
 }
 
 /// Waits until a condition holds.

@@ -98,7 +98,7 @@ impl<'a> Steps<'a> {
         }
         let outcome = bounded(STEP_MAX, steps.delete()).await;
         steps.finish("deleting a namespace", outcome);
-        steps.cluster.stop().await?;
+        steps.cluster.stop()?;
         ensure!(steps.measured.unfinished.is_empty(), "unfinished: {}", steps.measured.unfinished.join(", "));
         Ok(())
     }
@@ -111,7 +111,7 @@ impl<'a> Steps<'a> {
         self.measured.unfinished.push(step.to_owned());
         // Resume any process that the failed step left paused. Errors are ignored: if a process has exited,
         // the next step fails anyway.
-        for pid in self.cluster.server.pids().into_iter().chain(self.cluster.fleets[1].id()) {
+        for pid in self.cluster.server.pids().into_iter().chain([self.cluster.fleets[1].id()]) {
             _ = harness::process::signal(pid, Signal::CONT);
         }
     }
@@ -187,7 +187,7 @@ impl<'a> Steps<'a> {
     /// Measures latency while 10% of the nodes are paused, then resumes them.
     async fn lose_nodes(&mut self) -> anyhow::Result<()> {
         let (cluster, lost) = (&self.cluster, self.cluster.nodes / 10);
-        let pid = cluster.fleets[1].id().context("the simulated nodes have exited")?;
+        let pid = cluster.fleets[1].id();
         harness::process::signal(pid, Signal::STOP)?;
         let latencies = latencies(cluster, self.run_config.loss, cluster.nodes - lost).await?;
         let figures = [Figure::WriteInLoss, Figure::ListInLoss, Figure::PodStartInLoss];
@@ -382,7 +382,7 @@ async fn latencies(cluster: &Cluster, period: Duration, usable: usize) -> anyhow
     let one_pod = async |number: u32| {
         let name = format!("pod-{number}");
         let mut pod = workloads::pod(&name);
-        let below = json!({"key": super::nodes::NUMBER, "operator": "Lt", "values": [usable.to_string()]});
+        let below = json!({"key": super::nodes::FIRST, "operator": "Lt", "values": [usable.to_string()]});
         pod["spec"]["affinity"] = json!({"nodeAffinity":
             {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{"matchExpressions": [below]}]}}});
         let begin = Instant::now();

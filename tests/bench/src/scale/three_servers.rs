@@ -8,17 +8,24 @@ use std::{
 
 use anyhow::{Context, ensure};
 use clap::{Args, value_parser};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, stream};
+use harness::process::Process;
+use tokio::time::{interval_at, sleep, timeout};
 
 use super::{
     cluster::Cluster,
     workloads::{Kind, Workload},
 };
 use crate::{
-    figures::{Figures, Goal, Row},
-    limits::{CLUSTER_MAX, CONVERGE_POLL, ROLLOUTS_AT_ONCE},
-    machine,
+    figures::{
+        Figures,
+        Goal::{self, OwnAtMost},
+        Row,
+    },
+    limits::{CONVERGE_MAX, ROLLOUTS_AT_ONCE},
+    machine, process,
     results::Results,
+    samples::{median, number},
     servers::{PeerOptions, Program},
 };
 
@@ -29,11 +36,15 @@ pub struct Options {
     #[arg(long, default_value = "3", default_value_if("quick", "true", "1"))]
     rounds: usize,
     /// Number of simulated nodes
-    #[arg(long, default_value = "200", default_value_if("quick", "true", "10"), value_parser = value_parser!(u16).range(10..=8000))]
+    #[arg(long, default_value = "200", default_value_if("quick", "true", "10"), value_parser = value_parser!(u16).range(1..=8000))]
     nodes: u16,
-    /// Number of pods, rounded up to Deployments of ten
+    /// Number of pods, rounded up to Deployments of ten. With 0, only the idle cluster and the failover are
+    /// measured
     #[arg(long, default_value = "3000", default_value_if("quick", "true", "10"))]
     pods: usize,
+    /// Number of pods to replace through rolling updates, after which memory is measured again
+    #[arg(long, default_value = "0")]
+    churn: usize,
     /// Seconds to wait before and after the load, and to measure the idle cluster for. Some background work
     /// runs only once a minute
     #[arg(long, default_value = "60", default_value_if("quick", "true", "1"))]
@@ -53,38 +64,55 @@ pub struct Options {
 
 const SERVERS: usize = 3;
 const REPLICAS: usize = 10;
-const NAMESPACE: &str = "load";
+/// A container gets environment variables for all Services in its namespace, and cannot start with those of
+/// thousands.
+const DEPLOYMENTS_PER_NAMESPACE: usize = 100;
 /// Number of nodes with their own watches of all Services and EndpointSlices.
 const WATCHERS: usize = 10;
-/// The sampling period for detecting that the CPU usage has stopped falling.
-const SETTLE_PERIOD: Duration = Duration::from_millis(1500);
+/// The length of a sample of idle usage. Each node renews its Lease once in this time.
+const SAMPLE_S: u64 = 10;
+const PROGRESS_EVERY: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Figure {
     PodCpu,
+    PodCpuWithIdle,
+    PodWrites,
     Rollout,
-    Idle,
+    IdleCpu,
+    IdleWrites,
+    SteadyWrites,
     Anonymous,
+    Largest,
+    AfterChurn,
     File,
+    Backup,
     Failover,
 }
 
-const ROWS: [Row<Figure>; 6] = [
-    Row::new(Figure::PodCpu, "pods", "CPU per pod until Ready", "ms", Goal::OwnAtMost(10.0)),
+const ROWS: [Row<Figure>; 13] = [
+    Row::new(Figure::PodCpu, "pods", "CPU per pod until Ready", "ms", OwnAtMost(8.0)),
+    Row::new(Figure::PodCpuWithIdle, "pods", "CPU per pod, including idle usage", "ms", OwnAtMost(8.0)),
+    Row::new(Figure::PodWrites, "pods", "disk writes per pod and server", "KB", OwnAtMost(40.0)),
     Row::new(Figure::Rollout, "pods", "time until all pods are Ready", "s", Goal::None),
-    Row::new(Figure::Idle, "idle", "idle CPU", "millicores", Goal::OwnAtMost(50.0)),
-    Row::new(Figure::Anonymous, "memory", "anonymous memory per server", "MB", Goal::None),
-    Row::new(Figure::File, "memory", "file-backed memory per server", "MB", Goal::None),
+    Row::new(Figure::IdleCpu, "idle", "idle CPU", "millicores", Goal::None),
+    Row::new(Figure::IdleWrites, "idle", "idle disk writes per server and day", "MB", Goal::None),
+    Row::new(Figure::SteadyWrites, "idle", "idle disk writes without bursts", "MB", Goal::None),
+    Row::new(Figure::Anonymous, "memory", "anonymous memory per server", "MB", OwnAtMost(2500.0)),
+    Row::new(Figure::Largest, "memory", "anonymous memory of the largest server", "MB", OwnAtMost(2500.0)),
     Row::new(
-        Figure::Failover,
-        "failover",
-        "failover until a new Deployment is Ready",
-        "s",
-        Goal::OwnAtMost(10.0),
+        Figure::AfterChurn,
+        "memory",
+        "anonymous memory per server after churn",
+        "MB",
+        OwnAtMost(2500.0),
     ),
+    Row::new(Figure::File, "memory", "file-backed memory per server", "MB", Goal::None),
+    Row::new(Figure::Backup, "backup", "size of a backup", "MB", Goal::None),
+    Row::new(Figure::Failover, "failover", "failover until a new Deployment is Ready", "s", OwnAtMost(10.0)),
 ];
 
-/// Runs the benchmark.
+/// Runs the benchmark. If it fails, it still prints what it has measured.
 pub async fn run(options: Options) -> anyhow::Result<Results> {
     let kontiki = harness::kontiki()?;
     machine::print_environment("three-servers", &kontiki, false)?;
@@ -95,68 +123,234 @@ pub async fn run(options: Options) -> anyhow::Result<Results> {
         _ => programs.extend(options.peer.locate(true)?),
     }
     let (peer, mut figures) = (programs.get(1).map(Program::describe).transpose()?, Figures::default());
-    for round in 0..options.rounds {
-        for at in (0..programs.len()).map(|turn| (turn + round) % programs.len()) {
-            let (name, begin) = (programs[at].describe()?, Instant::now());
-            let measured = measure(&programs[at], &options, |figure, value| figures.note(figure, at, value));
-            Box::pin(measured).await.with_context(|| format!("measuring {name}"))?;
-            eprintln!("round {} took {:.0?} for {name}", round + 1, begin.elapsed());
+    let rounds = async {
+        for round in 0..options.rounds {
+            for at in (0..programs.len()).map(|turn| (turn + round) % programs.len()) {
+                let (name, begin) = (programs[at].describe()?, Instant::now());
+                let note = &mut |figure, value| {
+                    let row = ROWS.iter().find(|row| row.figure == figure).expect("each figure has a row");
+                    eprintln!("{name}: {}: {} {}", row.what, number(value), row.unit);
+                    figures.note(figure, at, value);
+                };
+                let measured = measure(&programs[at], &options, peer.is_some(), note);
+                Box::pin(measured).await.with_context(|| format!("measuring {name}"))?;
+                eprintln!("round {} took {:.0?} for {name}", round + 1, begin.elapsed());
+            }
         }
-    }
-    Ok(figures.publish(peer, &ROWS))
+        anyhow::Ok(())
+    };
+    let outcome = rounds.await;
+    let results = figures.publish(peer, &ROWS);
+    outcome.map(|()| results)
 }
 
-async fn measure(
-    program: &Program,
-    options: &Options,
-    mut note: impl FnMut(Figure, f64),
-) -> anyhow::Result<()> {
+type Note<'a> = &'a mut dyn FnMut(Figure, f64);
+
+/// Runs all steps. Later steps run even after a failure, because a large cluster takes half an hour to build.
+async fn measure(program: &Program, options: &Options, has_peer: bool, note: Note<'_>) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(program, SERVERS, options.nodes.into(), WATCHERS).await?;
-    cluster.create_namespace(NAMESPACE).await?;
+    eprintln!("{} nodes are ready; {}", options.nodes, memory_usage(&cluster)?);
+    let load: Vec<_> = (1..=options.pods.div_ceil(REPLICAS)).map(deployment).collect();
+    for index in (0..=load.len()).step_by(DEPLOYMENTS_PER_NAMESPACE) {
+        cluster.create_namespace(&deployment(index).namespace).await?;
+    }
     // Warm up, so that the startup of the controllers and the first backup do not count toward the pods.
     cluster.deploy(&deployment(0)).await?;
+    let baseline = sample(&cluster, options.idle_seconds).await?;
     let idle_period = Duration::from_secs(options.idle_seconds);
-    tokio::time::sleep(idle_period).await;
-    cluster.settle(SETTLE_PERIOD).await?;
 
-    let load: Vec<_> = (1..=options.pods.div_ceil(REPLICAS)).map(deployment).collect();
-    let (before, begin) = (cluster.cpu()?, Instant::now());
-    let rollouts = stream::iter(&load).map(|workload| cluster.deploy(workload));
-    rollouts.buffer_unordered(ROLLOUTS_AT_ONCE).try_collect::<()>().await?;
-    note(Figure::Rollout, begin.elapsed().as_secs_f64());
-    // Deferred work must count toward the pods rather than be subtracted as idle usage.
-    tokio::time::sleep(idle_period).await;
-    let (used, elapsed) = (cluster.cpu()? - before, begin.elapsed());
-    let idle = cluster.cores(idle_period).await?;
-    let cost_ms = (used.as_secs_f64() - idle * elapsed.as_secs_f64()) * 1e3;
-    note(Figure::PodCpu, cost_ms / (load.len() * REPLICAS) as f64);
-    note(Figure::Idle, idle * 1e3);
-    note(Figure::Anonymous, cluster.server.memory(|memory| memory.anonymous)? / 1e6 / SERVERS as f64);
-    note(Figure::File, cluster.server.memory(|memory| memory.file)? / 1e6 / SERVERS as f64);
+    let mut outcomes = Vec::new();
+    if !load.is_empty() {
+        outcomes.push(create(&cluster, &load, median(&baseline.cores), idle_period, note).await);
+    }
+    outcomes.push(idle(&cluster, options.idle_seconds, note).await);
+    if let (Program::Kontiki { path, .. }, false) = (program, has_peer) {
+        let bytes = cluster.server.back_up(path).await;
+        outcomes.push(bytes.map(|bytes| note(Figure::Backup, bytes as f64 / 1e6)));
+    }
+    if options.churn > 0 {
+        let updated = &load[..options.churn.div_ceil(REPLICAS).min(load.len())];
+        outcomes.push(churn(&cluster, updated, idle_period, note).await);
+    }
+    let failover = timeout(CONVERGE_MAX, fail_over(&mut cluster, note));
+    outcomes.push(failover.await.context("failing over").flatten());
 
-    let failover = fail_over(&mut cluster, deployment(load.len() + 1));
-    note(
-        Figure::Failover,
-        tokio::time::timeout(CLUSTER_MAX, failover).await.context("failing over")??.as_secs_f64(),
+    let errors: Vec<_> = outcomes.into_iter().filter_map(Result::err).map(|e| format!("{e:#}")).collect();
+    let logs = cluster.fleets.iter().map(Process::log_tail).chain(cluster.server.log_tails());
+    ensure!(
+        errors.is_empty(),
+        "the last log lines, then the errors:\n{}",
+        Vec::from_iter(logs.chain(errors)).join("\n")
     );
-    cluster.stop().await
+    cluster.stop()
 }
 
-/// Kills the server that runs the controllers, and returns the time until a new workload is ready.
-async fn fail_over(cluster: &mut Cluster, workload: Workload) -> anyhow::Result<Duration> {
+async fn create(
+    cluster: &Cluster,
+    load: &[Workload],
+    idle_cores: f64,
+    idle_period: Duration,
+    note: Note<'_>,
+) -> anyhow::Result<()> {
+    let (start, pods) = (Meter::start(cluster)?, (load.len() * REPLICAS) as f64);
+    roll_out(cluster, "created", load, async |workload| cluster.deploy(workload).await).await?;
+    let used = start.read()?;
+    note(Figure::Rollout, used.seconds);
+    note(Figure::PodCpuWithIdle, used.cpu_s * 1e3 / pods);
+    // Deferred work counts toward the pods.
+    sleep(idle_period).await;
+    let used = start.read()?;
+    note(Figure::PodCpu, (used.cpu_s - idle_cores * used.seconds) * 1e3 / pods);
+    note(Figure::PodWrites, used.bytes_per_server / 1e3 / pods);
+    Ok(())
+}
+
+async fn idle(cluster: &Cluster, seconds: u64, note: Note<'_>) -> anyhow::Result<()> {
+    let Samples { cores, megabytes_per_day } = sample(cluster, seconds).await?;
+    let mean = |values: &[f64]| values.iter().sum::<f64>() / values.len() as f64;
+    note(Figure::IdleCpu, mean(&cores) * 1e3);
+    // One compaction dominates the mean of a short period, whereas the median omits all occasional writes.
+    note(Figure::IdleWrites, mean(&megabytes_per_day));
+    note(Figure::SteadyWrites, median(&megabytes_per_day));
+    let largest = cluster.server.anonymous_memory()?.into_iter().max().unwrap_or(0);
+    note(Figure::Anonymous, megabytes_per_server(cluster, |memory| memory.anonymous)?);
+    note(Figure::Largest, largest as f64 / 1e6);
+    note(Figure::File, megabytes_per_server(cluster, |memory| memory.file)?);
+    Ok(())
+}
+
+async fn churn(
+    cluster: &Cluster,
+    load: &[Workload],
+    idle_period: Duration,
+    note: Note<'_>,
+) -> anyhow::Result<()> {
+    roll_out(cluster, "replaced", load, async |workload| cluster.update(workload).await).await?;
+    sleep(idle_period).await;
+    note(Figure::AfterChurn, megabytes_per_server(cluster, |memory| memory.anonymous)?);
+    Ok(())
+}
+
+/// Kills the server that runs the controllers, and measures the time until a new workload is ready.
+async fn fail_over(cluster: &mut Cluster, note: Note<'_>) -> anyhow::Result<()> {
     let leader = leader(cluster).await?;
     let begin = Instant::now();
     cluster.server.kill_leader(&leader)?;
-    for object in workload.objects() {
-        cluster.create(object).await?;
-    }
-    // Poll without back-off, which would round the result up.
-    while !cluster.get(&workload.target()).await?.is_some_and(|object| workload.is_ready(&object)) {
-        tokio::time::sleep(CONVERGE_POLL.0).await;
-    }
+    cluster.deploy(&Workload { namespace: "default".to_owned(), ..deployment(0) }).await?;
     let elapsed = begin.elapsed();
     ensure!(self::leader(cluster).await? != leader, "the killed server was not the leader, {leader}");
-    Ok(elapsed)
+    note(Figure::Failover, elapsed.as_secs_f64());
+    Ok(())
+}
+
+/// Runs a rollout for each workload and prints the progress. Gives up only if no rollout completes for a long
+/// time, or a process has exited.
+async fn roll_out(
+    cluster: &Cluster,
+    verb: &str,
+    load: &[Workload],
+    rollout: impl AsyncFn(&Workload) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let mut rollouts =
+        stream::iter(load).map(|workload| rollout(workload)).buffer_unordered(ROLLOUTS_AT_ONCE);
+    let (start, mut progressed_at, mut pods) = (Meter::start(cluster)?, Instant::now(), 0);
+    let (total, mut ticks) =
+        (load.len() * REPLICAS, interval_at((start.at + PROGRESS_EVERY).into(), PROGRESS_EVERY));
+    loop {
+        tokio::select! {
+            next = rollouts.next() => match next {
+                Some(Ok(())) => (pods, progressed_at) = (pods + REPLICAS, Instant::now()),
+                Some(Err(error)) => eprintln!("{error:#}"),
+                None => break,
+            },
+            _ = ticks.tick() => {
+                eprintln!("{verb} {pods} of {total} pods {}", progress(cluster, &start.read()?, pods)?);
+                if progressed_at.elapsed() > CONVERGE_MAX {
+                    break;
+                }
+            }
+        }
+    }
+    ensure!(pods == total, "only {pods} of {total} pods were {verb}");
+    Ok(())
+}
+
+fn progress(cluster: &Cluster, used: &Usage, pods: usize) -> anyhow::Result<String> {
+    let [cpu_ms, kilobytes] =
+        [used.cpu_s * 1e3, used.bytes_per_server / 1e3].map(|sum| number(sum / pods as f64));
+    let nodes = process::cpu_of(&Vec::from_iter(cluster.fleets.iter().map(Process::id)))?;
+    Ok(format!(
+        "in {:.0} s, at {cpu_ms} ms and {kilobytes} KB each; {}; CPU since their start: nodes {nodes:.0?}, generator {:.0?}",
+        used.seconds,
+        memory_usage(cluster)?,
+        process::cpu(std::process::id())?,
+    ))
+}
+
+fn memory_usage(cluster: &Cluster) -> anyhow::Result<String> {
+    let servers = Vec::from_iter(cluster.server.anonymous_memory()?.iter().map(|bytes| bytes / 1_000_000));
+    let nodes = cluster.fleets.iter().map(|fleet| Ok(process::memory(fleet.id())?.anonymous));
+    Ok(format!(
+        "anonymous MB: servers {servers:?}, nodes {}",
+        nodes.sum::<anyhow::Result<u64>>()? / 1_000_000
+    ))
+}
+
+fn megabytes_per_server(cluster: &Cluster, which: fn(process::Memory) -> u64) -> anyhow::Result<f64> {
+    Ok(cluster.server.memory(which)? / 1e6 / SERVERS as f64)
+}
+
+/// The servers' counters at the start of a measurement.
+struct Meter {
+    pids: Vec<u32>,
+    at: Instant,
+    cpu: Duration,
+    written: u64,
+}
+
+struct Usage {
+    seconds: f64,
+    cpu_s: f64,
+    bytes_per_server: f64,
+}
+
+impl Meter {
+    fn start(cluster: &Cluster) -> anyhow::Result<Self> {
+        let pids = cluster.server.pids();
+        Ok(Self {
+            at: Instant::now(),
+            cpu: process::cpu_of(&pids)?,
+            written: process::written_by(&pids)?,
+            pids,
+        })
+    }
+
+    fn read(&self) -> anyhow::Result<Usage> {
+        Ok(Usage {
+            seconds: self.at.elapsed().as_secs_f64(),
+            cpu_s: (process::cpu_of(&self.pids)? - self.cpu).as_secs_f64(),
+            bytes_per_server: (process::written_by(&self.pids)? - self.written) as f64 / SERVERS as f64,
+        })
+    }
+}
+
+/// The CPU usage of all servers, and the disk writes of each, in consecutive periods of equal length.
+#[derive(Default)]
+struct Samples {
+    cores: Vec<f64>,
+    megabytes_per_day: Vec<f64>,
+}
+
+async fn sample(cluster: &Cluster, seconds: u64) -> anyhow::Result<Samples> {
+    let mut samples = Samples::default();
+    for _ in 0..seconds.div_ceil(SAMPLE_S) {
+        let start = Meter::start(cluster)?;
+        sleep(Duration::from_secs(seconds.min(SAMPLE_S))).await;
+        let used = start.read()?;
+        samples.cores.push(used.cpu_s / used.seconds);
+        samples.megabytes_per_day.push(used.bytes_per_server / 1e6 * 86_400.0 / used.seconds);
+    }
+    Ok(samples)
 }
 
 async fn leader(cluster: &Cluster) -> anyhow::Result<String> {
@@ -166,5 +360,6 @@ async fn leader(cluster: &Cluster) -> anyhow::Result<String> {
 }
 
 fn deployment(index: usize) -> Workload {
-    Workload { kind: Kind::Deployment, namespace: NAMESPACE.to_owned(), replicas: REPLICAS, index }
+    let namespace = format!("load-{}", index / DEPLOYMENTS_PER_NAMESPACE);
+    Workload { kind: Kind::Deployment, namespace, replicas: REPLICAS, index }
 }

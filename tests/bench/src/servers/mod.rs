@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use anyhow::Context;
 use bytes::Bytes;
 use harness::{
     Bridge,
@@ -21,7 +22,7 @@ use operations::pki::Pki;
 use serde_json::json;
 
 use crate::{
-    limits::{CLUSTER_MAX, READY_POLL, REQUEST_TIMEOUT},
+    limits::{CLUSTER_MAX, CONVERGE_MAX, READY_POLL, REQUEST_TIMEOUT},
     machine,
     process::{self, Memory},
     store::members::{self, Members},
@@ -224,6 +225,11 @@ impl Server {
         Ok(path.display().to_string())
     }
 
+    /// The directory with the PKI, and the data and logs of the servers.
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
     /// The directory with the cluster CA.
     pub(crate) fn pki_dir(&self) -> PathBuf {
         self.dir.path().join("pki")
@@ -297,6 +303,31 @@ impl Server {
     pub(crate) fn pids(&self) -> Vec<u32> {
         let children = self.processes.iter().flatten();
         children.map(Process::id).chain(self.etcd.iter().flat_map(Members::pids)).collect()
+    }
+
+    /// Returns the anonymous memory of each server, including its store, in bytes.
+    pub(crate) fn anonymous_memory(&self) -> anyhow::Result<Vec<u64>> {
+        let mut etcd = self.etcd.iter().flat_map(Members::pids);
+        let of_server = |processes: &Vec<Process>| {
+            let pids = processes.iter().map(Process::id).chain(etcd.next());
+            pids.map(|pid| Ok(process::memory(pid)?.anonymous)).sum()
+        };
+        self.processes.iter().map(of_server).collect()
+    }
+
+    /// Returns the last lines of each server's log.
+    pub(crate) fn log_tails(&self) -> Vec<String> {
+        self.processes.iter().map(|processes| processes[0].log_tail()).collect()
+    }
+
+    /// Makes Kontiki's first server create a backup, and returns its size in bytes.
+    pub(crate) async fn back_up(&self, kontiki: &Path) -> anyhow::Result<u64> {
+        let (dir, mut command) = (self.dir().join(name(0)), tokio::process::Command::new(kontiki));
+        command.args(["backup", "now", "--data-dir"]).arg(&dir).kill_on_drop(true);
+        let output = tokio::time::timeout(CONVERGE_MAX, command.output()).await??;
+        harness::process::stdout("kontiki backup now", &output)?;
+        let last = operations::backup::status(&dir)?.and_then(|status| status.last);
+        Ok(last.context("the backup was not recorded")?.bytes)
     }
 
     /// Sums a memory metric over all processes, in bytes.
