@@ -30,9 +30,18 @@ pub const ENGINE_MEMTABLE_FILTER_RATIO: f64 = 0.01;
 pub const ENGINE_MEMTABLES_MAX: i32 = 3;
 
 /// Number of level 0 SST files that triggers a compaction. In the key column family, level 0 files overlap
-/// the entire next level, so each compaction rewrites that level. Blob files do not overlap and are only
-/// moved.
+/// the entire next level, so each compaction rewrites that level. Blob files overlap only if they hold
+/// deletions, and are otherwise moved.
 pub const ENGINE_L0_TABLES_BEFORE_COMPACTION: i32 = 8;
+
+/// Maximum size of the level below level 0, which a level 0 compaction rewrites. With Kubernetes objects, level 0
+/// holds only a few megabytes after compression. RocksDB's default of 256 MiB would rewrite a hundred times
+/// that.
+pub const ENGINE_BASE_LEVEL_BYTES: u64 = 16 << 20;
+
+/// Target size of the SST files in that level; it doubles in deeper levels. A deletion rewrites a whole file,
+/// and a file's dictionary suits only so much data.
+pub const ENGINE_BASE_TABLE_BYTES: u64 = 4 << 20;
 
 /// Fraction of tombstones at which a table is marked for compaction. In steady state the fraction is about
 /// one half, where compacting gains nothing.

@@ -72,6 +72,9 @@ fn common_options() -> Result<Options, rocksdb::Error> {
     // deletions as puts.
     options.add_compact_on_deletion_collector_factory(0, 0, limits::ENGINE_TOMBSTONE_RATIO);
     options.set_level_compaction_dynamic_level_bytes(true);
+    options.set_max_bytes_for_level_base(limits::ENGINE_BASE_LEVEL_BYTES);
+    options.set_target_file_size_base(limits::ENGINE_BASE_TABLE_BYTES);
+    options.set_target_file_size_multiplier(2);
     // Use LZ4 even for the bottom level, which most compactions write to. Stronger compression would save a
     // third of the space but use several times as much CPU.
     options.set_compression_type(DBCompressionType::Lz4);
