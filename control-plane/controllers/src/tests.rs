@@ -183,8 +183,6 @@ impl Cluster {
     }
 
     async fn messages(&self, reason: &str) -> Vec<String> {
-        // Events wait for their batch to fill.
-        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
         let events = self.api::<Event>().list().await.unwrap();
         let mut events: Vec<_> = events.into_iter().filter(|e| e.reason.as_deref() == Some(reason)).collect();
         events.sort_by_key(|e| client::refs::revision(&e.metadata));

@@ -37,6 +37,7 @@ async fn a_deployment_creates_ready_pods_and_reports_status() {
         (annotations["note"].as_str(), annotations["deployment.kubernetes.io/max-replicas"].as_str()),
         ("x", "4")
     );
+    cluster.wait("the event", async |c| c.messages("ScalingReplicaSet").await.pop()).await;
     assert_eq!(
         cluster.messages("ScalingReplicaSet").await,
         [format!("Scaled up replica set {name} from 0 to 3")]
