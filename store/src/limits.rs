@@ -35,8 +35,7 @@ pub const ENGINE_MEMTABLES_MAX: i32 = 3;
 pub const ENGINE_L0_TABLES_BEFORE_COMPACTION: i32 = 8;
 
 /// Maximum size of the level below level 0, which a level 0 compaction rewrites. With Kubernetes objects, level 0
-/// holds only a few megabytes after compression. RocksDB's default of 256 MiB would rewrite a hundred times
-/// that.
+/// holds only a few megabytes after compression. RocksDB's default of 256 MiB would rewrite many times that.
 pub const ENGINE_BASE_LEVEL_BYTES: u64 = 16 << 20;
 
 /// Target size of the SST files in that level; it doubles in deeper levels. A deletion rewrites a whole file,

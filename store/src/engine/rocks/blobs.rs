@@ -2,7 +2,8 @@
 //!
 //! Values make up most written bytes, and RocksDB compactions rewrite them repeatedly. The tail of a large
 //! value therefore goes into a separate column family in write order, where SST files do not overlap and
-//! compactions only move them. Key scans do not read blobs, but reading a large value costs an extra lookup.
+//! compactions only move them, until deletions cover them. Key scans do not read blobs, but reading a large
+//! value costs an extra lookup.
 //! RocksDB's BlobDB and WiscKey separate keys and values for the same reason.
 //!
 //! | column family | key | value |
