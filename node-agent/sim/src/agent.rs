@@ -1,6 +1,6 @@
 //! Runs the node agent on an in-memory machine.
 
-use std::sync::Arc;
+use std::{net::Ipv4Addr, sync::Arc};
 
 use api::objects::Objects;
 use async_recursion::async_recursion as boxed;
@@ -22,6 +22,8 @@ use crate::{Machine, SIMULATED, limits, trim::trim};
 /// The root directory of a simulated agent. No file can exist below it, which prevents accidental access to
 /// the host's filesystem.
 const ROOT_DIR: &str = "/dev/null/simulated";
+/// The pods' DNS server. Nothing queries it, but without one the agent records a warning for every pod.
+const CLUSTER_DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 
 /// How a node watches cluster-wide resources. A node always has its own watches for its Node, its pods and
 /// the objects they reference.
@@ -91,6 +93,7 @@ impl Machine {
         node_agent::Options {
             node_name: options.name.clone(),
             node_ip: options.address,
+            cluster_dns: vec![CLUSTER_DNS.into()],
             labels,
             register_with_taints: options.taints.clone(),
             root_dir: disk.map_or_else(|| ROOT_DIR.into(), |disk| disk.root_dir.clone()),

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, fake};
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Pod};
+use k8s_openapi::api::core::v1::{ConfigMap, Event, Namespace, Node, Pod};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
@@ -100,6 +100,9 @@ async fn containers_survive_an_agent_restart_but_not_power_loss() {
     tokio::time::sleep(Duration::from_secs(300)).await;
     let started = EventKind::ContainerStarted { name: "web".into() };
     assert_eq!(*cluster.events.lock(), [EventKind::SandboxStarted, started]);
+    let recorded = cluster.client.namespaced::<Event>("default").list().await.unwrap();
+    let recorded = json!(recorded).to_string();
+    assert!(recorded.contains("Started") && !recorded.contains("MissingClusterDNS"), "{recorded}");
 
     cluster.machine.power_off();
     assert!(cluster.machine.running().is_empty());
