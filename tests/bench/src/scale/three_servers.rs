@@ -64,9 +64,7 @@ pub struct Options {
 
 const SERVERS: usize = 3;
 const REPLICAS: usize = 10;
-/// A container gets environment variables for all Services in its namespace, and cannot start with those of
-/// thousands.
-const DEPLOYMENTS_PER_NAMESPACE: usize = 100;
+const NAMESPACE: &str = "load";
 /// Number of nodes with their own watches of all Services and EndpointSlices.
 const WATCHERS: usize = 10;
 /// The length of a sample of idle usage. Each node renews its Lease once in this time.
@@ -78,6 +76,7 @@ enum Figure {
     PodCpu,
     PodCpuWithIdle,
     PodWrites,
+    PodMemory,
     Rollout,
     IdleCpu,
     IdleWrites,
@@ -90,10 +89,11 @@ enum Figure {
     Failover,
 }
 
-const ROWS: [Row<Figure>; 13] = [
+const ROWS: [Row<Figure>; 14] = [
     Row::new(Figure::PodCpu, "pods", "CPU per pod until Ready", "ms", OwnAtMost(8.0)),
     Row::new(Figure::PodCpuWithIdle, "pods", "CPU per pod, including idle usage", "ms", OwnAtMost(8.0)),
     Row::new(Figure::PodWrites, "pods", "disk writes per pod and server", "KB", OwnAtMost(40.0)),
+    Row::new(Figure::PodMemory, "pods", "anonymous memory per pod and server", "KB", Goal::None),
     Row::new(Figure::Rollout, "pods", "time until all pods are Ready", "s", Goal::None),
     Row::new(Figure::IdleCpu, "idle", "idle CPU", "millicores", Goal::None),
     Row::new(Figure::IdleWrites, "idle", "idle disk writes per server and day", "MB", Goal::None),
@@ -151,11 +151,9 @@ async fn measure(program: &Program, options: &Options, has_peer: bool, note: Not
     let mut cluster = Cluster::start(program, SERVERS, options.nodes.into(), WATCHERS).await?;
     eprintln!("{} nodes are ready; {}", options.nodes, memory_usage(&cluster)?);
     let load: Vec<_> = (1..=options.pods.div_ceil(REPLICAS)).map(deployment).collect();
-    for index in (0..=load.len()).step_by(DEPLOYMENTS_PER_NAMESPACE) {
-        cluster.create_namespace(&deployment(index).namespace).await?;
-    }
+    cluster.create_namespace(NAMESPACE).await?;
     // Warm up, so that the startup of the controllers and the first backup do not count toward the pods.
-    cluster.deploy(&deployment(0)).await?;
+    deploy(&cluster, &deployment(0)).await?;
     let baseline = sample(&cluster, options.idle_seconds).await?;
     let idle_period = Duration::from_secs(options.idle_seconds);
 
@@ -193,7 +191,9 @@ async fn create(
     note: Note<'_>,
 ) -> anyhow::Result<()> {
     let (start, pods) = (Meter::start(cluster)?, (load.len() * REPLICAS) as f64);
-    roll_out(cluster, "created", load, async |workload| cluster.deploy(workload).await).await?;
+    let megabytes = || megabytes_per_server(cluster, |memory| memory.anonymous);
+    let without_pods = megabytes()?;
+    roll_out(cluster, "created", load, async |workload| deploy(cluster, workload).await).await?;
     let used = start.read()?;
     note(Figure::Rollout, used.seconds);
     note(Figure::PodCpuWithIdle, used.cpu_s * 1e3 / pods);
@@ -202,6 +202,7 @@ async fn create(
     let used = start.read()?;
     note(Figure::PodCpu, (used.cpu_s - idle_cores * used.seconds) * 1e3 / pods);
     note(Figure::PodWrites, used.bytes_per_server / 1e3 / pods);
+    note(Figure::PodMemory, (megabytes()? - without_pods) * 1e3 / pods);
     Ok(())
 }
 
@@ -236,7 +237,7 @@ async fn fail_over(cluster: &mut Cluster, note: Note<'_>) -> anyhow::Result<()> 
     let leader = leader(cluster).await?;
     let begin = Instant::now();
     cluster.server.kill_leader(&leader)?;
-    cluster.deploy(&Workload { namespace: "default".to_owned(), ..deployment(0) }).await?;
+    deploy(cluster, &Workload { namespace: "default".to_owned(), ..deployment(0) }).await?;
     let elapsed = begin.elapsed();
     ensure!(self::leader(cluster).await? != leader, "the killed server was not the leader, {leader}");
     note(Figure::Failover, elapsed.as_secs_f64());
@@ -360,6 +361,10 @@ async fn leader(cluster: &Cluster) -> anyhow::Result<String> {
 }
 
 fn deployment(index: usize) -> Workload {
-    let namespace = format!("load-{}", index / DEPLOYMENTS_PER_NAMESPACE);
-    Workload { kind: Kind::Deployment, namespace, replicas: REPLICAS, index }
+    Workload { kind: Kind::Deployment, namespace: NAMESPACE.to_owned(), replicas: REPLICAS, index }
+}
+
+async fn deploy(cluster: &Cluster, workload: &Workload) -> anyhow::Result<()> {
+    cluster.create(workload.standalone()).await?;
+    cluster.rolled_out(workload).await
 }

@@ -120,6 +120,17 @@ impl Workload {
         objects
     }
 
+    /// Returns only a Deployment, whose template is that of every twelfth one except for the labels. A node then
+    /// shares its watches of ConfigMaps and Secrets among its pods.
+    pub(super) fn standalone(&self) -> (Target, Value) {
+        let (name, mut template) = (self.name(), real_pods::template(self.index, "app"));
+        // With the template's own labels, a pod's anti-affinity would select a twelfth of the cluster's pods.
+        template["metadata"]["labels"] = json!({"name": name});
+        let selector = json!({"matchLabels": {"name": name}});
+        let spec = json!({"replicas": self.replicas, "selector": selector, "template": template});
+        Kind::Deployment.object(&self.namespace, &name, json!({"spec": spec}))
+    }
+
     /// Whether the workload's API object reports all pods as ready and up to date.
     pub(super) fn is_ready(&self, object: &Value) -> bool {
         let status = &object["status"];
