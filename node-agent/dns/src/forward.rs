@@ -111,7 +111,7 @@ impl Forwarder {
     }
 
     async fn relay(&self, client: Client, name: &Name, request: &Message) -> Option<Reply> {
-        let (_, upstream) = self.domains.iter().find(|(domain, _)| domain.zone_of(name))?;
+        let (domain, upstream) = self.domains.iter().find(|(domain, _)| domain.zone_of(name))?;
         // Copy only these fields, so that a client cannot influence the response that others get.
         let mut query = Message::new(0, MessageType::Query, OpCode::Query);
         query.metadata.recursion_desired = request.recursion_desired;
@@ -124,7 +124,9 @@ impl Forwarder {
         if let Some(cached) = self.cache.get(&key) {
             return Some(Reply::relayed(cached));
         }
-        let Some(_permit) = self.in_flight.try_acquire(&Tenant::Address(client.ip)) else {
+        // A client has a share for each domain, so that unresponsive servers fail only their own names.
+        let tenant = Tenant::Named(format!("{} {domain}", client.ip).into());
+        let Some(_permit) = self.in_flight.try_acquire(&tenant) else {
             return Some(Reply::empty(ResponseCode::Refused));
         };
         self.cache

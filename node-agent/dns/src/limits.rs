@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// Maximum forwarded queries in flight. CoreDNS allows 1000 by default. One client can use 375.
+/// Maximum forwarded queries in flight. CoreDNS allows 1000 by default. One client can use 375 for
+/// the servers of one domain.
 pub const FORWARDS_MAX: usize = 1000;
 
 /// Delay before a forwarded query is repeated, to the next server if there is one.

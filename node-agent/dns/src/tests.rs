@@ -105,7 +105,11 @@ async fn lookup(server: SocketAddr, name: &str, kind: RecordType) -> Message {
 }
 
 async fn exchange(server: SocketAddr, query: &[u8]) -> Message {
-    let (socket, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 4096]);
+    exchange_from("127.0.0.1:0", server, query).await
+}
+
+async fn exchange_from(client: &str, server: SocketAddr, query: &[u8]) -> Message {
+    let (socket, mut buffer) = (UdpSocket::bind(client).await.unwrap(), [0; 4096]);
     socket.send_to(query, server).await.unwrap();
     let bytes = timeout(DEADLINE, socket.recv(&mut buffer)).await.unwrap().unwrap();
     Message::from_vec(&buffer[..bytes]).unwrap()
@@ -234,6 +238,9 @@ async fn one_client_cannot_hold_all_forwarded_queries() {
         }
     }
     assert_eq!(dns.lookup("www.other.fast.", RecordType::A).await.0, ResponseCode::NoError);
+    let elsewhere = question("www.greedy.fast.", RecordType::A);
+    let response = exchange_from("127.0.0.2:0", dns.address, &elsewhere).await;
+    assert_eq!(response.metadata.response_code, ResponseCode::NoError, "the same client, another domain");
 }
 
 #[tokio::test]
