@@ -10,6 +10,7 @@ use api::log_search::{Item, Line};
 use apiserver::endpoint::Query;
 use clap::{Args, ValueEnum};
 use futures::StreamExt as _;
+use host::kubeconfig::{Api, Error};
 use kontiki::program;
 
 use crate::cluster::Cluster;
@@ -18,6 +19,17 @@ use crate::cluster::Cluster;
 const SILENCE_MAX: Duration = Duration::from_secs(180);
 /// Number of existing lines that `--follow` prints without `--since` or `--tail`.
 const FOLLOW_TAIL: usize = 10;
+/// The built-in kinds that have logs, each with its short name and the path of its API.
+const KINDS: [(&str, &str, &str); 8] = [
+    ("pod", "po", "api/v1"),
+    ("deployment", "deploy", "apis/apps/v1"),
+    ("replicaset", "rs", "apis/apps/v1"),
+    ("statefulset", "sts", "apis/apps/v1"),
+    ("daemonset", "ds", "apis/apps/v1"),
+    ("job", "job", "apis/batch/v1"),
+    ("cronjob", "cj", "apis/batch/v1"),
+    ("replicationcontroller", "rc", "api/v1"),
+];
 
 /// Search the logs of many pods, deleted ones included, merged by time
 ///
@@ -82,6 +94,7 @@ impl Logs {
         let api = self.cluster.connect().await?;
         let mut pieces = api.stream(&format!("/kontiki/v1/logs?{}", self.query(&api.namespace)?)).await?;
         let (mut pending, mut is_complete, mut unanswered) = (Vec::new(), false, 0);
+        let mut awaits_line = self.tail != Some(0);
         while let Some(piece) = tokio::time::timeout(SILENCE_MAX, pieces.next())
             .await
             .context("timed out waiting for the server")?
@@ -107,6 +120,11 @@ impl Logs {
                 }
             }
             pending.drain(..whole);
+            awaits_line &= text.is_empty();
+            if is_complete && unanswered == 0 && awaits_line {
+                self.report_no_lines(&api).await?;
+                awaits_line = false;
+            }
             match io::stdout().write_all(text.as_bytes()) {
                 // The process that reads stdout has exited, as with `kontiki logs | head`.
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
@@ -118,6 +136,24 @@ impl Logs {
             "the server closed the search: it is shutting down, or permission to read logs was revoked"
         );
         ensure!(unanswered == 0, "logs from {unanswered} of the nodes are missing");
+        Ok(())
+    }
+
+    /// Explains an empty result for a pod or workload. Fails if it does not exist, unless `--follow` waits for
+    /// it. A deleted one can still have logs, so this cannot be checked before the search.
+    async fn report_no_lines(&self, api: &Api) -> anyhow::Result<()> {
+        let Some(subject) = &self.subject else { return Ok(()) };
+        let namespace = self.namespace.as_deref().unwrap_or(api.namespace.as_str());
+        // Other errors are ignored, because a user who may read logs may be unable to get the workload.
+        if !self.all_namespaces
+            && !self.follow
+            && let Some(path) = object_path(namespace, subject)
+            && let Err(Error::Status(status)) = api.stream(&path).await
+            && status.code == 404
+        {
+            bail!("{subject} does not exist in namespace {namespace}, and no retained log lines match");
+        }
+        eprintln!("kontiki: no log lines of {subject} match");
         Ok(())
     }
 
@@ -168,19 +204,17 @@ impl Logs {
 /// Resolves a kubectl short name or plural to a lowercase kind. Other names are treated as kinds.
 fn singular(name: &str) -> String {
     let name = name.split('.').next().unwrap_or(name).to_lowercase();
-    let kinds = [
-        ("pod", "po"),
-        ("deployment", "deploy"),
-        ("replicaset", "rs"),
-        ("statefulset", "sts"),
-        ("daemonset", "ds"),
-        ("job", "job"),
-        ("cronjob", "cj"),
-        ("replicationcontroller", "rc"),
-    ];
     let known =
-        kinds.into_iter().find(|(kind, short)| name == *short || name.strip_suffix('s') == Some(*kind));
-    known.map_or(name, |(kind, _)| kind.to_owned())
+        KINDS.into_iter().find(|(kind, short, _)| name == *short || name.strip_suffix('s') == Some(*kind));
+    known.map_or(name, |(kind, ..)| kind.to_owned())
+}
+
+/// Returns the API path of a pod or workload, if its kind is built in.
+fn object_path(namespace: &str, subject: &str) -> Option<String> {
+    let (kind, name) = subject.split_once('/').unwrap_or(("pod", subject));
+    let kind = singular(kind);
+    let (_, _, root) = KINDS.into_iter().find(|(known, ..)| kind == *known)?;
+    Some(format!("/{root}/namespaces/{namespace}/{kind}s/{name}"))
 }
 
 /// Escapes control characters and bidirectional overrides in JSON style, so that untrusted text is safe to

@@ -36,6 +36,15 @@ fn logs_of_deleted_pods_are_found() -> anyhow::Result<()> {
         ensure!(found.0 && found.1 == "ready \\u001b[2J\n".repeat(2), "{found:?}");
         Ok(())
     })?;
+    for (subject, is_success, message) in [
+        ("ds/web", true, "no log lines of ds/web match"),
+        ("rollout/web", true, "no log lines of rollout/web match"),
+        ("deploy/web", false, "deploy/web does not exist in namespace default"),
+        ("web", false, "web does not exist in namespace default"),
+    ] {
+        let found = logs(&cluster, &[subject, "--grep", "absent"])?;
+        ensure!(found.0 == is_success && found.1.is_empty() && found.2.contains(message), "{found:?}");
+    }
 
     cluster.kubectl(&["delete", "daemonset", "web", "--cascade=foreground"])?;
     let last_words = ["daemonset/web", "--since", "2h", "--grep", "timeout", "-o", "plain"];
