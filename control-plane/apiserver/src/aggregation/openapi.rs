@@ -112,6 +112,11 @@ pub async fn v2_documents(aggregator: &Aggregator) -> Vec<V2Document> {
 }
 
 impl V2Document {
+    /// Returns a value that changes whenever the document or its prefix does.
+    pub fn fingerprint(&self) -> String {
+        format!("{}{}", self.prefix, api::openapi::v3::hash(&self.json))
+    }
+
     /// Adds this document's paths and the definitions they reference to `ours`, without overwriting existing
     /// entries. If a reference cannot be resolved, nothing is merged, because clients would reject the entire
     /// merged document.

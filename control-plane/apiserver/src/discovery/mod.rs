@@ -214,8 +214,7 @@ pub fn respond_with_etag(
     tag: &str,
 ) -> Response {
     let quoted = format!("\"{tag}\"");
-    let sent = context.headers.get(header::IF_NONE_MATCH).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    let known = sent.split(',').any(|t| t.trim() == quoted || t.trim() == tag);
+    let known = client_has(context, tag);
     let mut response = if known { reply::empty(304) } else { reply::bytes(200, content_type, document) };
     if known {
         // Omit `Content-Type`, because clients overwrite their cached headers with the headers of a 304
@@ -227,6 +226,13 @@ pub fn respond_with_etag(
     }
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
     response
+}
+
+/// Whether `If-None-Match` names this ETag.
+fn client_has(context: &Context, tag: &str) -> bool {
+    let quoted = format!("\"{tag}\"");
+    let sent = context.headers.get(header::IF_NONE_MATCH).and_then(|v| v.to_str().ok()).unwrap_or_default();
+    sent.split(',').any(|t| t.trim() == quoted || t.trim() == tag)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use http::{HeaderValue, header};
 use parking_lot::Mutex;
 use registry::{Catalog, Resource};
 
-use super::{Handler, respond_with_etag};
+use super::{Handler, client_has, respond_with_etag};
 use crate::{
     aggregation,
     context::Context,
@@ -29,6 +29,8 @@ use crate::{
 #[derive(Default)]
 pub struct Documents {
     hashes: Mutex<Option<CachedHashes>>,
+    /// The ETag of the last v2 document in JSON, and in protobuf.
+    v2_tags: Mutex<[Option<CachedTag>; 2]>,
     /// Held while a document is generated, even if its request has been canceled.
     v2_turn: Arc<tokio::sync::Mutex<()>>,
     /// Separate from `v2_turn`, so that kubectl does not wait for the much larger v2 document.
@@ -41,7 +43,21 @@ struct CachedHashes {
     hashes: Arc<Vec<(String, String)>>,
 }
 
+/// The ETag of a v2 document, with the inputs from which the document was generated.
+struct CachedTag {
+    catalog: Arc<Catalog>,
+    /// The fingerprints of the extension servers' documents.
+    extensions: Vec<String>,
+    tag: String,
+}
+
 impl Documents {
+    fn v2_tag(&self, protobuf: bool, catalog: &Arc<Catalog>, extensions: &[String]) -> Option<String> {
+        let tags = self.v2_tags.lock();
+        let known = tags[usize::from(protobuf)].as_ref()?;
+        (Arc::ptr_eq(&known.catalog, catalog) && known.extensions == extensions).then(|| known.tag.clone())
+    }
+
     fn known(&self, catalog: &Arc<Catalog>) -> Option<Arc<Vec<(String, String)>>> {
         let known = self.hashes.lock();
         known.as_ref().filter(|known| Arc::ptr_eq(&known.catalog, catalog)).map(|known| known.hashes.clone())
@@ -211,10 +227,18 @@ pub async fn v2(handler: &Handler, context: &Context) -> Reply {
     let catalog = context.registry.catalog();
     aggregation::catch_up(&handler.aggregator).await;
     let others = aggregation::openapi::v2_documents(&handler.aggregator).await;
+    let extensions: Vec<String> = others.iter().map(|other| other.fingerprint()).collect();
+    let content_type = if protobuf { openapi::gnostic::MEDIA_TYPE } else { reply::JSON };
+    if let Some(tag) = handler.documents.v2_tag(protobuf, &catalog, &extensions)
+        && client_has(context, &tag)
+    {
+        return Ok(respond_with_etag(context, content_type, Bytes::new(), &tag));
+    }
     let turn = handler.documents.v2_turn.clone().lock_owned().await;
+    let of = catalog.clone();
     let (document, tag) = blocking(move || {
         let _turn = turn;
-        let rows = catalog.rows().iter().filter(|row| is_described(row));
+        let rows = of.rows().iter().filter(|row| is_described(row));
         let docs: Vec<ResourceDoc<'_>> = rows.map(|row| describe(row)).collect();
         let mut document = openapi::v2::document(&docs);
         others.iter().for_each(|other| other.merge_into(&mut document));
@@ -226,8 +250,9 @@ pub async fn v2(handler: &Handler, context: &Context) -> Reply {
         (bytes, tag)
     })
     .await?;
-    let content_type = if protobuf { openapi::gnostic::MEDIA_TYPE } else { reply::JSON };
-    Ok(respond_with_etag(context, content_type, document.into(), &tag))
+    let response = respond_with_etag(context, content_type, document.into(), &tag);
+    handler.documents.v2_tags.lock()[usize::from(protobuf)] = Some(CachedTag { catalog, extensions, tag });
+    Ok(response)
 }
 
 #[cfg(test)]
@@ -243,14 +268,14 @@ mod tests {
     use crate::{Options, authn::Identity, query::Query, request, server::HandlerChain};
 
     #[tokio::test]
-    async fn documents_are_generated_in_turns() {
+    async fn documents_are_generated_in_turns_unless_the_client_has_them() {
         const WAIT: Duration = Duration::from_secs(1);
         let (kv, shutdown) = (Arc::new(MemoryKv::new()), CancellationToken::new());
         let registry = Registry::start(kv, registry::Options::default(), shutdown.clone()).await.unwrap();
         registry.ready().await.unwrap();
         let handler = HandlerChain::new(registry.clone(), None, &Options::default()).unwrap().discovery;
         let query = Query::parse("");
-        let context = Context {
+        let mut context = Context {
             registry,
             lifecycle: Arc::default(),
             requester: Identity::new("ann", &[]),
@@ -271,7 +296,24 @@ mod tests {
         drop(v2_turn);
         let _v3_turn = Arc::clone(&handler.documents.v3_turn).lock_owned().await;
         assert!(timeout(WAIT, v3(&handler, &context, "apps", "v1")).await.is_err());
-        assert!(timeout(WAIT, v2(&handler, &context)).await.unwrap().is_ok());
+        let response = timeout(WAIT, v2(&handler, &context)).await.unwrap().unwrap();
+        context.headers.insert(header::IF_NONE_MATCH, response.headers()[header::ETAG].clone());
+        let _v2_turn = Arc::clone(&handler.documents.v2_turn).lock_owned().await;
+        let response = timeout(WAIT, v2(&handler, &context)).await.unwrap().unwrap();
+        assert_eq!(response.status().as_u16(), 304);
+        context.headers.insert(header::IF_NONE_MATCH, HeaderValue::from_static("outdated"));
+        assert!(timeout(WAIT, v2(&handler, &context)).await.is_err());
         shutdown.cancel();
+    }
+
+    #[test]
+    fn a_cached_tag_is_valid_only_for_its_format_and_inputs() {
+        let (documents, catalog) = (Documents::default(), Arc::new(Catalog::default()));
+        let cached = CachedTag { catalog: catalog.clone(), extensions: Vec::new(), tag: "a".to_owned() };
+        documents.v2_tags.lock()[0] = Some(cached);
+        assert_eq!(documents.v2_tag(false, &catalog, &[]).as_deref(), Some("a"));
+        assert_eq!(documents.v2_tag(true, &catalog, &[]), None);
+        assert_eq!(documents.v2_tag(false, &Arc::new(Catalog::default()), &[]), None);
+        assert_eq!(documents.v2_tag(false, &catalog, &["changed".to_owned()]), None);
     }
 }
