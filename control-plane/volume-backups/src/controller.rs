@@ -114,7 +114,10 @@ impl Plugin for Controller {
             .read::<Snapshot>()
             .status::<Snapshot>()
             .allow(&["patch"], "", &["persistentvolumes"])
-            .allow(&["get"], "discovery.k8s.io", &["endpointslices"])
+            .in_namespace(
+                "kube-system",
+                Permissions::new().allow(&["list"], "coordination.k8s.io", &["leases"]),
+            )
             .allow(&["list"], "batch", &["jobs"])
             .allow(&["delete"], "", &["pods"])
             .allow(&["create"], "", &["pods/eviction"])

@@ -15,6 +15,8 @@ pub type Files = BTreeMap<String, u64>;
 pub struct Probe {
     /// Whether the location is known to be outside this machine, or shared with another one.
     pub is_remote: bool,
+    /// Whether the location is a directory that another server also uses.
+    pub is_shared: bool,
     /// The space left for backups, if the location reports it.
     pub available_bytes: Option<u64>,
     /// Why a directory cannot be written. Buckets are not tested, because they may keep every version of a file.

@@ -244,6 +244,15 @@ pub(crate) fn clear_local_server(dir: &Path) -> Result<(), Error> {
     clear_local(dir, "data-dir", Role::Server)
 }
 
+/// Deletes the cluster backups in the directory that the servers of `kontiki up` share, if it exists.
+pub(crate) fn clear_local_backups(dir: &Path) -> Result<(), Error> {
+    if !dir.is_dir() {
+        return Ok(());
+    }
+    remove(&dir.join("identity/servers"))?;
+    clear_backups(dir)
+}
+
 /// Deletes the files of an agent that `kontiki up` started.
 pub(crate) fn clear_local_agent(dir: &Path) -> Result<(), Error> {
     remove_named(&dir.join("pki"), &AGENT_KEYS)?;

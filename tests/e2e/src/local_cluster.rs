@@ -32,6 +32,21 @@ fn a_local_cluster_is_diagnosed_and_only_its_own_files_are_deleted() -> anyhow::
 }
 
 #[test]
+fn several_servers_share_their_backups_until_the_cluster_is_deleted() -> anyhow::Result<()> {
+    require!(Root);
+    let cluster = Cluster::up(3, 0)?;
+    let dir = cluster.data_dir();
+    wait_for("every server has recorded that it uses the shared directory", || {
+        ensure!(fs::read_dir(dir.join("shared-backups/identity/servers"))?.count() == 3);
+        Ok(())
+    })?;
+    output(&mut cluster.command(&["backup", "now"]))?;
+    output(&mut cluster.command(&["down", "--delete-data"]))?;
+    ensure!(!dir.join("shared-backups").exists() && !dir.join("servers/server-1/data/backups").is_symlink());
+    Ok(())
+}
+
+#[test]
 fn a_node_without_the_service_proxy_runs_pods() -> anyhow::Result<()> {
     require!(Root, Kubectl);
     let cluster = Cluster::up_with(1, 1, &["--disable", "service-proxy"])?;

@@ -14,9 +14,10 @@ mod status;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use api::{identity::SERVER_LEASE, protected::SERVERS};
 use client::{clock, refs, volume_tasks};
 use futures::{FutureExt as _, future::BoxFuture};
-use k8s_openapi::api::{core::v1::PersistentVolume, discovery::v1::EndpointSlice};
+use k8s_openapi::api::{coordination::v1::Lease, core::v1::PersistentVolume};
 use parking_lot::Mutex;
 use tokio::{sync::Mutex as AsyncMutex, time::timeout};
 
@@ -327,13 +328,23 @@ fn is_referenced(shared: &Shared, volume: &str) -> bool {
 
 /// Refuses a backup that the next leader would not find.
 async fn check_shared(shared: &Shared, operation: &VolumeOperation) -> Result<(), Error> {
-    if !status::refresh(shared).await?.is_remote && operation.spec.type_ == OperationType::Backup {
-        let servers = shared.client.namespaced::<EndpointSlice>("default").get_opt("kubernetes").await?;
-        if servers.and_then(|slice| slice.endpoints).is_some_and(|servers| servers.len() > 1) {
+    let probe = status::refresh(shared).await?;
+    if !probe.is_remote && !probe.is_shared && operation.spec.type_ == OperationType::Backup {
+        // Count Leases rather than endpoints, because servers on one machine have the same address.
+        let selector = format!("{SERVER_LEASE}=true");
+        let leases = shared.client.list_protected::<Lease>(&SERVERS, &selector).await?;
+        if leases.iter().filter(|lease| !is_abandoned(lease)).count() > 1 {
             return Err(Error::NotShared);
         }
     }
     Ok(())
+}
+
+/// Whether a server's Lease has long expired. A server that is renamed, or removed from an external store, leaves
+/// its Lease behind.
+fn is_abandoned(lease: &Lease) -> bool {
+    let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
+    renewed.is_some_and(|time| clock::now().as_second() - time.0.as_second() > objects::HOUR)
 }
 
 async fn space(shared: &Shared) -> Result<plan::Space, Error> {

@@ -124,7 +124,14 @@ impl Storage {
     }
 
     pub(super) async fn announce(&self) -> Result<(), Error> {
-        if self.server.has_location && self.bucket().is_none() {
+        if self.bucket().is_some() {
+            return Ok(());
+        }
+        // The default location can be shared only through a link, such as those of `kontiki up`.
+        let location = PathBuf::from(&self.options.location);
+        if self.server.has_location
+            || self.threads.run("inspect", location, |path| Ok(path.is_symlink())).await?
+        {
             self.check_mounted().await?;
             let name = hash(self.server.name.clone().into()).await?;
             self.write(&format!("{SERVERS}/{name}"), Bytes::new()).await?;
@@ -141,14 +148,17 @@ impl Storage {
             .await??)
     }
 
-    async fn is_remote(&self) -> Result<bool, Error> {
-        let Place::File(root) = self.locate("/").await? else { return Ok(true) };
+    async fn is_shared(&self) -> Result<bool, Error> {
+        if self.bucket().is_some() {
+            return Ok(false);
+        }
         let mut times: Vec<i64> = self.list(SERVERS).await?.iter().map(|server| server.modified_s).collect();
         times.sort_unstable();
-        if matches!(times[..], [.., other, latest] if latest.abs_diff(other) < 3 * ANNOUNCE_PERIOD.as_secs())
-        {
-            return Ok(true);
-        }
+        Ok(matches!(times[..], [.., other, latest] if latest.abs_diff(other) < 3 * ANNOUNCE_PERIOD.as_secs()))
+    }
+
+    async fn is_remote(&self) -> Result<bool, Error> {
+        let Place::File(root) = self.locate("/").await? else { return Ok(true) };
         let data_dir = self.server.data_dir.clone();
         self.threads
             .run("inspect", root, move |root| {

@@ -54,8 +54,10 @@ impl Repositories for Storage {
 
     async fn probe(&self) -> Result<Probe, Error> {
         self.check_mounted().await?;
+        let is_shared = self.is_shared().await?;
         Ok(Probe {
-            is_remote: self.is_remote().await?,
+            is_remote: is_shared || self.is_remote().await?,
+            is_shared,
             available_bytes: self.available_bytes().await?,
             write_error: self.announce().await.err().map(|error| chain(&error)),
         })

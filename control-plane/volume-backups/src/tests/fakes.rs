@@ -57,6 +57,7 @@ pub(super) struct World {
     /// Whether the location is an empty mount point.
     pub(super) has_no_id: bool,
     pub(super) is_local: bool,
+    pub(super) is_shared: bool,
     pub(super) write_error: Option<String>,
     pub(super) is_restic_failing: bool,
     pub(super) unreadable: &'static str,
@@ -149,6 +150,7 @@ impl Repositories for Fakes {
         let world = self.world.lock();
         Ok(Probe {
             is_remote: !world.is_local,
+            is_shared: world.is_shared,
             available_bytes: None,
             write_error: world.write_error.clone(),
         })

@@ -1,8 +1,9 @@
 //! Tests of the checks of the backup location.
 
+use api::identity::SERVER_LEASE;
 use client::{volume_backups::RESTORED, volume_tasks::VolumeTask};
 use k8s_openapi::{
-    api::{core::v1::PersistentVolume, discovery::v1::EndpointSlice},
+    api::{coordination::v1::Lease, core::v1::PersistentVolume},
     apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
 };
 use serde_json::json;
@@ -185,18 +186,23 @@ async fn an_empty_mount_point_is_used_only_after_the_administrator_accepts_it() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn several_servers_refuse_to_back_up_to_the_disk_of_one() {
+async fn several_servers_back_up_to_a_local_directory_only_if_they_share_it() {
     let mut cluster = Cluster::new().await;
+    let labels = json!({SERVER_LEASE: "true"});
+    let lease =
+        |name: &str| json!({"metadata": {"namespace": "kube-system", "name": name, "labels": labels}});
     cluster.world().is_local = true;
+    cluster.create::<Lease>(lease("kontiki-a")).await;
+    let mut abandoned = lease("kontiki-former");
+    abandoned["spec"] = json!({"renewTime": "2020-01-01T00:00:00.000000Z"});
+    cluster.create::<Lease>(abandoned).await;
     cluster.back_up("v", "a").await;
-    assert!(!location(&cluster).await.status.conditions.is_true(BackupLocation::REMOTE));
-    let metadata = json!({"namespace": "default", "name": "kubernetes"});
-    let servers = ["10.0.0.1", "10.0.0.2"].map(|address| json!({"addresses": [address]}));
-    cluster
-        .create::<EndpointSlice>(json!({"metadata": metadata, "addressType": "IPv4", "endpoints": servers}))
-        .await;
+    cluster.create::<Lease>(lease("kontiki-b")).await;
     assert_has(&cluster.run(json!({"type": "Backup"})).await, "would be lost with one server's disk");
     assert_eq!(cluster.count(is_upload), 1);
+    cluster.world().is_shared = true;
+    cluster.back_up("v", "b").await;
+    assert!(!location(&cluster).await.status.conditions.is_true(BackupLocation::REMOTE));
 }
 
 #[tokio::test(start_paused = true)]

@@ -363,6 +363,22 @@ async fn a_local_directory_is_remote_once_another_server_shares_it() {
 }
 
 #[tokio::test]
+async fn default_locations_are_shared_once_two_of_them_link_to_one_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let shared = dir.path().join("shared");
+    std::fs::create_dir(&shared).unwrap();
+    for (name, expected) in [("a", false), ("b", true)] {
+        let link = dir.path().join(name);
+        std::os::unix::fs::symlink(&shared, &link).unwrap();
+        let mut options = Options::default();
+        options.location = link.display().to_string();
+        let storage = Storage::new(options, Server { has_location: false, ..server(dir.path(), name) });
+        storage.announce().await.unwrap();
+        assert_eq!(storage.probe().await.unwrap().is_shared, expected);
+    }
+}
+
+#[tokio::test]
 async fn a_probe_reports_a_failed_write() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open(dir.path(), "a");

@@ -74,6 +74,7 @@ fn delete_data(
         data_dir::remove(&lineage::usage_marker_path(&dir.join("data"), &layout.pki()))?;
         data_dir::remove_named(&dir, &PROCESS_FILES)?;
     }
+    data_dir::clear_local_backups(&layout.shared_backups())?;
     if cluster.simulated_nodes > 0 {
         data_dir::remove_named(&layout.simulated(), &PROCESS_FILES)?;
     }

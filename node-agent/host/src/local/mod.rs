@@ -5,6 +5,7 @@
 //!   DIR/pki/                the CA and the keys every server shares
 //!   DIR/kubeconfig          the administrator's kubeconfig
 //!   DIR/servers/<name>/     one server process: config.json, data/, log, pid
+//!   DIR/shared-backups/     with several servers, the target of each one's data/backups
 //!   DIR/agents/<name>/      one agent process: config.json, data/, log, pid
 //!   DIR/simulated/          the process of all simulated nodes: config.json, log, pid
 //!   DIR/images/             archives every agent imports when it starts

@@ -12,6 +12,8 @@ use super::{
     plan::{self, Cluster},
 };
 
+const SHARED_BACKUPS: &str = "shared-backups";
+
 /// The paths within a local cluster's directory.
 #[derive(Clone, Debug)]
 pub struct Layout {
@@ -59,6 +61,33 @@ impl Layout {
     /// One server's directory.
     pub fn server(&self, name: &str) -> PathBuf {
         self.root.join("servers").join(name)
+    }
+
+    /// The backup location, if there are several servers.
+    pub fn shared_backups(&self) -> PathBuf {
+        self.root.join(SHARED_BACKUPS)
+    }
+
+    /// Links the default backup locations of several servers to one directory, so that every leader finds the
+    /// same volume backups. Does nothing if a server has its own directory, as in a cluster of version 0.1.0.
+    pub fn share_backups(&self, servers: &[plan::Server]) -> Result<(), Error> {
+        let dirs: Vec<PathBuf> =
+            servers.iter().map(|server| self.server(&server.name).join("data")).collect();
+        let is_linked = |dir: &Path| dir.join("backups").is_symlink();
+        // The relative link would not lead out of a data directory that is itself a link.
+        let is_separate = |dir: &Path| dir.is_symlink() || dir.join("backups").exists() && !is_linked(dir);
+        if dirs.len() < 2 || dirs.iter().any(|dir| is_separate(dir)) {
+            return Ok(());
+        }
+        create_dir(&self.shared_backups())?;
+        for dir in dirs.iter().filter(|dir| !is_linked(dir)) {
+            create_dir(dir)?;
+            // The link is relative, so that the cluster's directory can be moved or copied.
+            let link = dir.join("backups");
+            std::os::unix::fs::symlink(Path::new("../../..").join(SHARED_BACKUPS), &link)
+                .map_err(operations::files::failed("create", &link))?;
+        }
+        Ok(())
     }
 
     /// One agent's directory.

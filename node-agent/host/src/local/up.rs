@@ -101,6 +101,7 @@ pub async fn up(request: Request, progress: &(dyn Fn(&str) + Sync)) -> Result<St
             progress(&format!("the firewall of {firewall} drops pod traffic; to allow it, run: {command}"));
         }
     }
+    layout.share_backups(&cluster.servers)?;
     for server in &cluster.servers {
         start_server(&layout, &cluster, server, &request, progress)?;
     }

@@ -156,6 +156,7 @@ impl Repositories for Handle {
         self.read(|it| {
             Some(Probe {
                 is_remote: it.is_remote,
+                is_shared: false,
                 available_bytes: Some(it.available_bytes()),
                 write_error: None,
             })
