@@ -34,7 +34,7 @@ impl Fixture {
         Self { client: cluster.client().unwrap(), cluster }
     }
 
-    /// Starts only the API server. The counter sets how many of the next writes to `flaky` fail.
+    /// Starts only the API server. The counter sets how many of the next writes to `flaky*` fail.
     async fn failing_with(reason: Reason) -> (Self, Arc<AtomicUsize>) {
         let failures = Arc::new(AtomicUsize::new(0));
         let plugin = Flaky { status: Status::failure(reason, "injected"), failures: failures.clone() };
@@ -80,7 +80,7 @@ impl Fixture {
     }
 }
 
-/// Rejects a number of writes to objects named `flaky`.
+/// Rejects a number of writes to objects whose names start with `flaky`.
 struct Flaky {
     status: Status,
     failures: Arc<AtomicUsize>,
@@ -93,7 +93,7 @@ impl AdmissionPlugin for Flaky {
     }
 
     fn handles(&self, request: &Request<'_>) -> bool {
-        request.name() == "flaky" && self.failures.load(Ordering::SeqCst) > 0
+        request.name().starts_with("flaky") && self.failures.load(Ordering::SeqCst) > 0
     }
 
     async fn validate(&self, _: &Request<'_>, _: &Value) -> Result<(), Status> {
@@ -162,6 +162,41 @@ async fn a_rollback_that_scales_down_keeps_the_claims() {
     fixture.wait(&format!("{CORE}/pods"), "/items", json!([])).await;
     let claim = fixture.call("GET", &format!("{CORE}/persistentvolumeclaims/data-a-0")).await;
     assert!(claim["metadata"]["ownerReferences"].is_null(), "{claim}");
+}
+
+#[tokio::test]
+async fn a_stateful_set_returns_only_with_its_claims() {
+    let (fixture, failures) = Fixture::failing_with(Reason::Forbidden).await;
+    let (set, claims) = (format!("{APPS}/statefulsets/a"), format!("{CORE}/persistentvolumeclaims"));
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+    let templates = json!({"volumeClaimTemplates": [{"metadata": {"name": "flaky"}, "spec": spec}]});
+    fixture.apply(&set, workload("StatefulSet", "db", templates)).await;
+    let names = ["flaky-a-0", "flaky-a-1", "flaky-b-0"];
+    for name in names {
+        let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": spec});
+        fixture.apply(&format!("{claims}/{name}"), claim).await;
+    }
+    // The first claim is already terminating when the StatefulSet is deleted.
+    fixture.call("DELETE", &format!("{claims}/flaky-a-0")).await;
+    fixture.call("DELETE", &set).await;
+    fixture.call("DELETE", &claims).await;
+    for name in names {
+        let path = format!("{claims}/{name}");
+        let mut claim = fixture.call("GET", &path).await;
+        claim["metadata"]["finalizers"] = json!([]);
+        fixture.send("PUT", &path, claim).await.unwrap();
+    }
+
+    let undelete = "/kontiki/v1/undelete?resource=sts&name=a&namespace=default";
+    failures.store(1, Ordering::SeqCst);
+    for expected in [
+        vec![("flaky-a-0", false), ("flaky-a-1", true), ("a", false)],
+        vec![("flaky-a-0", true), ("a", true)],
+    ] {
+        let report: Report = serde_json::from_value(fixture.call("POST", undelete).await).unwrap();
+        let steps = report.steps.iter().map(|step| (step.object.name.as_str(), step.error.is_none()));
+        assert_eq!(steps.collect::<Vec<_>>(), expected, "{report:?}");
+    }
 }
 
 #[tokio::test]

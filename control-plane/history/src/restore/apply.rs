@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::{
     content, is_container, is_definitions,
     load::{Gap, find, get},
-    plan::{Key, Task},
+    plan::{Key, Task, claim_ordinal},
     volumes::{self, Reservation, Reserved},
 };
 use crate::{
@@ -104,6 +104,9 @@ impl<'a> Writer<'a> {
     ) -> Result<Vec<Step>, Status> {
         let (mut steps, mut refused, mut ownerless) = (Vec::new(), BTreeSet::new(), Vec::new());
         let is_alone = tasks.iter().filter(|task| task.verb != Verb::Skip).count() == 1;
+        let claims =
+            tasks.iter().filter(|task| task.verb == Verb::Create && content::is_claims(&task.key.resource));
+        let mut missing_claims: BTreeSet<&Key> = claims.map(|task| task.key).collect();
         for task in tasks {
             let Task { key, item, verb, fields, notes, shortfall, amended, spared, collected } = task;
             if let Err(refusal) = self.may_read(key).await {
@@ -125,10 +128,17 @@ impl<'a> Writer<'a> {
                 _ if Instant::now() >= deadline => {
                     Err(Status::timeout("the request timed out: repeat it to restore the remaining objects"))
                 }
+                (Verb::Create, Some(then), _)
+                    if missing_claims.iter().any(|claim| claim_ordinal(key, then, claim).is_some()) =>
+                {
+                    let why = "one of its claims was not restored, so a pod would get an empty volume";
+                    Err(Status::failure(Reason::Conflict, why))
+                }
                 (Verb::Create, Some(then), _) => {
                     Box::pin(self.create(key, &item.row, amended.as_ref().unwrap_or(then))).await.map(
                         |has_owners| {
                             self.created.insert(key.clone());
+                            missing_claims.remove(key);
                             if !has_owners {
                                 ownerless.push((steps.len(), key, &item.row, then));
                             }

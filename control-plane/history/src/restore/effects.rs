@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{
     content, credentials, is_container,
-    plan::{Item, Items, Key, Task},
+    plan::{Item, Items, Key, Task, claim_ordinal},
 };
 use crate::wire::Verb;
 
@@ -163,17 +163,7 @@ fn scaled_away<'a>(key: &Key, next: &Value, now: Option<&Value>, present: &'a It
 
 /// The existing claims of a StatefulSet, with their ordinals.
 fn claims<'a>(key: &Key, set: &Value, present: &'a Items) -> Vec<(&'a Key, i64)> {
-    let mut found = Vec::new();
-    for template in set["spec"]["volumeClaimTemplates"].as_array().into_iter().flatten() {
-        let prefix = format!("{}-{}-", meta::name(template), key.name);
-        let nearby = present
-            .keys()
-            .filter(|other| content::is_claims(&other.resource) && other.namespace == key.namespace);
-        found.extend(
-            nearby.filter_map(|claim| Some((claim, claim.name.strip_prefix(&prefix)?.parse::<i64>().ok()?))),
-        );
-    }
-    found
+    present.keys().filter_map(|claim| Some((claim, claim_ordinal(key, set, claim)?))).collect()
 }
 
 type Dependent<'a> = (&'a Key, &'a Item, &'a Value);

@@ -49,6 +49,8 @@ struct Listing {
     whole: BTreeMap<Key, Value>,
     /// The [outlines](content::outline) of the objects that were not requested in full.
     outlines: BTreeMap<Key, Value>,
+    /// The objects that were terminating at the restore point, and are therefore in neither map.
+    terminating: Vec<Key>,
     gaps: Vec<Gap>,
 }
 
@@ -238,7 +240,8 @@ impl<'a> Loader<'a> {
         Box::pin(authorship::find(self.access, row, (&key.namespace, &key.name), owner, after)).await
     }
 
-    /// Loads the dependents of the loaded objects that are missing or about to be deleted.
+    /// Loads the dependents of the loaded objects that are missing or about to be deleted, and the claims of
+    /// StatefulSets.
     async fn dependents(&mut self, rows: &[Arc<Resource>]) -> Result<(), Status> {
         // PersistentVolumes have no dependents, and restoring them must not require the history of every
         // namespace.
@@ -251,7 +254,7 @@ impl<'a> Loader<'a> {
         if namespaces.contains("") || namespaces.len() > limits::DEPENDENTS_NAMESPACES_MAX {
             namespaces = BTreeSet::from([String::new()]);
         }
-        let mut candidates = Items::new();
+        let (mut candidates, mut claims) = (Items::new(), Vec::new());
         for namespace in &namespaces {
             for row in rows {
                 if NEVER.contains(&row.group_resource().to_string().as_str())
@@ -260,6 +263,11 @@ impl<'a> Loader<'a> {
                     continue;
                 }
                 let listing = self.list_past(row, namespace, |_, _| false).await?;
+                if content::is_claims(&row.group_resource()) {
+                    // A claim that is deleted just before its StatefulSet terminates until its pod is gone.
+                    let keys = listing.outlines.keys().cloned().chain(listing.terminating);
+                    claims.extend(keys.map(|key| (key, row.clone())));
+                }
                 for (key, then) in listing.outlines {
                     candidates.insert(key, Item::new(row, Some(then), None));
                 }
@@ -290,6 +298,28 @@ impl<'a> Loader<'a> {
             surviving.remove(key);
         }
         self.items.retain(|key, _| !surviving.contains(key));
+        Box::pin(self.claims(claims)).await
+    }
+
+    /// Loads the `candidates` that belonged to a loaded StatefulSet and have been deleted since. Without them,
+    /// its pods would get empty volumes.
+    async fn claims(&mut self, mut candidates: Vec<(Key, Arc<Resource>)>) -> Result<(), Status> {
+        let states = self.items.iter().filter_map(|(key, item)| Some((key, item.then.as_ref()?)));
+        let sets: Vec<(&Key, &Value)> =
+            states.filter(|(key, _)| key.resource.to_string() == effects::STATEFUL_SETS).collect();
+        candidates.retain(|(claim, _)| {
+            !self.items.contains_key(claim)
+                && sets.iter().any(|(key, set)| plan::claim_ordinal(key, set, claim).is_some())
+        });
+        for (key, row) in candidates {
+            let (then, now) = (find(self.past, &row, &key).await?, find(self.present, &row, &key).await?);
+            let is_intact = (then.as_ref().zip(now.as_ref()))
+                .is_some_and(|(then, now)| meta::uid(then) == meta::uid(now) && !meta::is_terminating(now));
+            if !is_intact {
+                self.charge(then.iter().chain(&now).map(|object| object.to_string().len()).sum())?;
+                self.items.insert(key, Item::new(&row, then, now));
+            }
+        }
         Ok(())
     }
 
@@ -308,6 +338,7 @@ impl<'a> Loader<'a> {
                 Ok(listing) => {
                     all.whole.extend(listing.whole);
                     all.outlines.extend(listing.outlines);
+                    all.terminating.extend(listing.terminating);
                     all.gaps.extend(listing.gaps);
                     continue;
                 }
@@ -369,6 +400,7 @@ impl<'a> Loader<'a> {
                 let object = encoded.tree()?;
                 let key = key(&encoded.namespace, &encoded.name);
                 if is_past && meta::is_terminating(&object) {
+                    listing.terminating.push(key);
                     continue;
                 }
                 if keep(&key.resource, &object) {

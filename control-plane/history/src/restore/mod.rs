@@ -80,7 +80,8 @@ pub async fn run(access: &Access, call: &Call, mode: Mode) -> Result<Report, Sta
         let may_list = permissions.require("list", &key.resource, &key.namespace, "").await.is_ok();
         let name = if may_list { key.to_string() } else { "a dependent".to_owned() };
         let why = format!(
-            "{name} is still being deleted with its owner: try again when it is gone, or has no ownerReferences"
+            "{name} is still being deleted: try again when it is gone. If it only awaits the garbage collector, \
+             you can remove its ownerReferences instead"
         );
         return Err(Status::failure(Reason::Conflict, why));
     }

@@ -368,15 +368,29 @@ pub fn pending_deletions(items: &Items) -> HashSet<&Key> {
     dying
 }
 
-/// Finds a PVC or Secret that is still being deleted while the plan recreates its owner. Once the deletion
-/// completes, the owner's controller would replace the object with an empty one.
+/// Returns the ordinal of the replica that uses `claim`, if it is a claim of the StatefulSet `set`. Only the
+/// name tells, because claims have no owner by default.
+pub fn claim_ordinal(key: &Key, set: &Value, claim: &Key) -> Option<i64> {
+    if !content::is_claims(&claim.resource) || claim.namespace != key.namespace {
+        return None;
+    }
+    set["spec"]["volumeClaimTemplates"].as_array()?.iter().find_map(|template| {
+        claim.name.strip_prefix(&format!("{}-{}-", meta::name(template), key.name))?.parse().ok()
+    })
+}
+
+/// Finds a PVC or Secret that is still being deleted while the plan recreates its owner or its StatefulSet.
+/// Once the deletion completes, a controller would replace the object with an empty one.
 pub fn blocking_deletion<'a>(items: &'a Items, tasks: &[Task<'_>]) -> Option<&'a Key> {
-    let created = tasks.iter().filter(|task| task.verb == Verb::Create);
-    let created: HashSet<&str> = created.filter_map(|task| task.item.then.as_ref()).map(meta::uid).collect();
+    let creations = tasks.iter().filter(|task| task.verb == Verb::Create);
+    let created: Vec<(&Key, &Value)> =
+        creations.filter_map(|task| Some((task.key, task.item.then.as_ref()?))).collect();
+    let uids: HashSet<&str> = created.iter().map(|(_, then)| meta::uid(then)).collect();
     let is_needed = |key: &&Key| {
         items[*key].then.as_ref().is_some_and(|then| {
             content::holds_state(&key.resource, then)
-                && content::owner_uids(then).any(|uid| created.contains(uid))
+                && (content::owner_uids(then).any(|uid| uids.contains(uid))
+                    || created.iter().any(|(set_key, set)| claim_ordinal(set_key, set, key).is_some()))
         })
     };
     pending_deletions(items).into_iter().filter(is_needed).min()

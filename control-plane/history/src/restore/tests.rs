@@ -300,3 +300,17 @@ fn an_owner_does_not_return_while_its_claim_awaits_collection() {
         assert_eq!(blocking_deletion(&all, &tasks(&all, Mode::Undelete, false, "db")).is_some(), is_obstacle);
     }
 }
+
+#[test]
+fn a_stateful_set_does_not_return_while_its_claim_is_terminating() {
+    for (name, is_obstacle) in [("data-db-0", true), ("data-db-other-0", false)] {
+        let then = object(name, "", json!({}));
+        let mut now = then.clone();
+        now["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+        let all = items(vec![
+            ("statefulsets", Some(object("db", "", set(1, "Retain"))), None),
+            ("persistentvolumeclaims", Some(then), Some(now)),
+        ]);
+        assert_eq!(blocking_deletion(&all, &tasks(&all, Mode::Undelete, false, "db")).is_some(), is_obstacle);
+    }
+}
