@@ -42,6 +42,8 @@ pub struct Summary {
     pub backup_age_seconds: Option<u64>,
     /// Otherwise, why the volume is not protected.
     pub unprotected: Option<String>,
+    /// The age of the newest complete backup, even if its location does not protect the volume.
+    pub last_backup_age_seconds: Option<u64>,
     /// The running operation and its step.
     pub activity: Option<String>,
     /// Why a restored cluster cannot use the volume, or else the error of the latest operation, if it failed.
@@ -127,9 +129,9 @@ impl Summary {
         self.claim.as_deref().unwrap_or(&self.name)
     }
 
-    /// The age of the backup that protects the volume, such as `0h12m ago`, or `none`.
+    /// The age of the last backup, such as `0h12m ago`, or `none`.
     pub fn backup_age(&self) -> String {
-        let minutes = self.backup_age_seconds.map(|seconds| seconds / 60);
+        let minutes = self.last_backup_age_seconds.map(|seconds| seconds / 60);
         minutes
             .map_or_else(|| "none".to_owned(), |minutes| format!("{}h{:02}m ago", minutes / 60, minutes % 60))
     }
@@ -173,7 +175,8 @@ fn summaries(all: &Objects, location_problem: Option<String>, now: i64) -> Vec<S
         let claim = claim.map(|_| format!("{}/{}", key.0, key.1));
         let (backups, operations) =
             (backups.remove(name).unwrap_or_default(), operations.remove(name).unwrap_or_default());
-        let age = backup_age(&backups, now).filter(|_| location_problem.is_none());
+        let last_age = backup_age(&backups, now);
+        let age = last_age.filter(|_| location_problem.is_none());
         let why = location_problem.as_deref().unwrap_or_else(|| backup_problem(&backups));
         let running = operations.iter().filter(|operation| !operation.is_finished());
         summaries.push(Summary {
@@ -182,6 +185,7 @@ fn summaries(all: &Objects, location_problem: Option<String>, now: i64) -> Vec<S
             node: objects::affinity(volume).unwrap_or_default().to_owned(),
             backup_age_seconds: age,
             unprotected: age.is_none().then(|| why.to_owned()),
+            last_backup_age_seconds: last_age,
             activity: running.min_by_key(|it| it.status.phase == Phase::Pending).map(|it| activity(it)),
             failure: objects::is_unconfirmed(volume)
                 .then(|| manual_confirmation(volume))

@@ -221,7 +221,7 @@ chapter_benchmark() {
 	await_writes
 	figure "backup: ms frozen" "$(downtime_ms "$began")"
 
-	prints "$claim on s3, last backup: 0h" book s2 'sudo kontiki status' || fail "the volume is not protected"
+	prints "$claim on s3, last backup: 0h[0-9]+m ago(\$|; last error)" book s2 'sudo kontiki status' || fail "the volume is not protected"
 	time=$(last_backup time)
 	stock=$(measure stock_restic client "kontiki/volumes/$(volume)" "restore $(last_backup snapshot) --target /srv/restored")
 	on client "chmod 755 /srv/restored; rm /srv/restored/data/pg/postmaster.pid; $pg_ctl start --log /tmp/log --options '-k /tmp'"

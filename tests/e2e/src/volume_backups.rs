@@ -85,7 +85,7 @@ fn check_reports(cluster: &Cluster) -> Result<()> {
         (cluster.kubectl_line("get backuplocations")?, ["REMOTE", "False"]),
         (cluster.kubectl_line("get volumebackups")?, ["RESTORABLE", "True"]),
         (cluster.kubectl_line("get volumeoperation move")?, ["Move", "Succeeded"]),
-        (kontiki(&["status"])?, ["loses its local volumes", "last backup: none; not protected"]),
+        (kontiki(&["status"])?, ["loses its local volumes", "m ago; not protected"]),
     ] {
         ensure!(expected.iter().all(|part| text.contains(part)), "expected {expected:?} in {text}");
     }

@@ -80,6 +80,14 @@ fn only_a_checked_backup_in_a_remote_location_protects_a_volume() {
 }
 
 #[test]
+fn the_last_backup_is_shown_even_if_it_does_not_protect_the_volume() {
+    let mut all = objects();
+    all.locations[0].status.conditions.set(BackupLocation::REMOTE, false, "", "not remote");
+    let text = summary_of_a(&all).to_string();
+    assert!(text.ends_with("last backup: 0h00m ago; not protected: not remote"), "{text}");
+}
+
+#[test]
 fn a_failure_is_reported_until_a_real_operation_succeeds() {
     let mut all = objects();
     for (age, mut spec, phase, expected) in [
