@@ -208,7 +208,8 @@ async fn load(core: &Core, record: &Record, with_objects: bool) -> Result<Option
         match value.and_then(|stored| codec::wire(&stored, revision).map_err(|why| why.to_string())) {
             Ok(json) if revision == change.revision => change.after = Some(json),
             Ok(json) => change.before = Some(json),
-            Err(why) => change.unreadable = Some(why),
+            Err(why) if revision == change.revision => change.unreadable = Some(why),
+            Err(why) => change.unreadable = Some(format!("the previous revision is unavailable: {why}")),
         }
     }
     Ok(Some(change))

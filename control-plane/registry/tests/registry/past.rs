@@ -266,7 +266,11 @@ async fn a_purge_takes_the_old_values_of_one_secret_and_leaves_their_authors() {
         assert_eq!((names(&listed), left_out[0].name.as_str()), (vec!["b"], "a"));
     }
     let changes = world.changes(of("secrets", "a")).await;
-    assert!(changes.iter().all(|change| change.user == "alice" && change.unreadable.is_some()));
+    assert!(changes.iter().all(|change| change.user == "alice"));
+    assert_eq!(
+        changes.iter().map(|change| change.unreadable.as_deref().unwrap()).collect::<Vec<_>>(),
+        ["the previous revision is unavailable: its value was purged", "its value was purged"]
+    );
     assert!(changes[0].before.is_none() && changes[0].after.is_some() && changes[1].after.is_none());
 
     // An existing Secret gets a purge marker even if this store member has no old values of it, because
