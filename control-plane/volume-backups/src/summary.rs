@@ -24,6 +24,8 @@ pub struct Report {
     pub is_remote: Option<bool>,
     /// What is wrong with the backup location, other than not being remote.
     pub location_faults: Vec<String>,
+    /// Whether the location has backups of volumes that are not in the cluster.
+    pub has_absent_volumes: bool,
     /// The volumes that are not ephemeral: first the unprotected ones, then by decreasing backup age.
     pub volumes: Vec<Summary>,
 }
@@ -118,6 +120,7 @@ impl Report {
         Self {
             is_remote: condition(BackupLocation::REMOTE).map(|remote| remote.status == "True"),
             location_faults: faults.into_iter().flatten().filter(|_| is_configured).collect(),
+            has_absent_volumes: location.is_some_and(|location| !location.status.absent_volumes.is_empty()),
             volumes,
         }
     }

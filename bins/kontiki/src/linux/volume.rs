@@ -226,6 +226,12 @@ async fn list(location: &Location, cluster: &Cluster, name: Option<String>) -> a
         table.row(&[&claim, &volume.name, &volume.node, &volume.backup_age(), &state]);
     }
     println!("{table}");
+    if cluster.report().await?.has_absent_volumes {
+        eprintln!(
+            "note: volumes that are not in the cluster also have backups; see absentVolumes in \
+             `kubectl get backuplocation default -o yaml`"
+        );
+    }
     Ok(())
 }
 

@@ -18,6 +18,8 @@ use crate::{
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often an unchanged status is written, to show that the checks still run.
 const HEARTBEAT_S: i64 = BackupLocation::CHECK_AGE_MAX_S / 3;
+/// Bounds the BackupLocation's size, because the repositories of deleted volumes accumulate.
+const ABSENT_VOLUMES_MAX: usize = 100;
 const DAMAGED: &str = "some of the backup's data is missing or corrupt; create a new backup";
 const NOT_CONFIGURED: &str = "no backup location is configured, so backups are lost with the server's disk; on installed servers, run \
      `kontiki config set backup-location=LOCATION`";
@@ -97,6 +99,7 @@ async fn examine(
 }
 
 fn describe(shared: &Shared, status: &mut LocationStatus, probe: &Probe) {
+    status.absent_volumes = absent_volumes(shared);
     let LocationStatus { url, conditions, used_bytes, .. } = status;
     let (reason, message) =
         if url.is_empty() { ("NotConfigured", NOT_CONFIGURED) } else { ("LocalDisk", NOT_REMOTE) };
@@ -124,6 +127,19 @@ fn describe(shared: &Shared, status: &mut LocationStatus, probe: &Probe) {
         Some(format!("volume {}: {why}", repository.volume))
     });
     set(conditions, BackupLocation::INTACT, "Damaged", problem.as_deref());
+}
+
+/// Returns the claims of the repositories that have backups but no VolumeBackups to show them.
+fn absent_volumes(shared: &Shared) -> BTreeMap<String, String> {
+    let mut found = Vec::new();
+    for repository in shared.location.all().iter().filter(|one| !is_referenced(shared, &one.volume)) {
+        let state = repository.state.lock();
+        if let Some(last) = state.catalog.backups.last() {
+            found.push((last.time, repository.volume.clone(), state.catalog.claim.clone()));
+        }
+    }
+    found.sort();
+    found.into_iter().rev().take(ABSENT_VOLUMES_MAX).map(|(_, volume, claim)| (volume, claim)).collect()
 }
 
 impl Repository {

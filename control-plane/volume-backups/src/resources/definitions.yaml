@@ -81,6 +81,13 @@
                   description: The size of the volume backups of each namespace.
                   type: object
                   additionalProperties: &count {type: integer, format: int64, minimum: 0}
+                absentVolumes:
+                  description: >-
+                    The claims of the volumes that have backups but are not in the cluster, by volume name. They
+                    were deleted, or created after the backup from which the cluster was restored. Only the 100
+                    with the newest backups are listed.
+                  type: object
+                  additionalProperties: {type: string}
                 conditions:
                   description: >-
                     Reachable, Remote (the location survives the loss of any one machine), Writable, HasSpace,

@@ -83,6 +83,8 @@ pub struct LocationStatus {
     pub available_bytes: Option<u64>,
     /// The size of the volume backups of each namespace.
     pub used_bytes: BTreeMap<String, u64>,
+    /// The claims of the volumes that have backups but are not in the cluster, by volume name.
+    pub absent_volumes: BTreeMap<String, String>,
     /// See the constants of [`BackupLocation`].
     pub conditions: Conditions,
 }

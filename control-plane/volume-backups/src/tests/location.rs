@@ -220,6 +220,16 @@ async fn the_repository_of_a_deleted_volume_counts_toward_its_namespace() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_backups_of_a_volume_that_the_cluster_does_not_know_are_reported() {
+    let mut cluster = backed_up().await;
+    let catalog = Catalog { claim: "ns/later".into(), ..cluster.world().catalogs["v"].clone() };
+    cluster.world().catalogs.insert("newer".into(), catalog);
+    backups(&mut cluster).await;
+    assert_eq!(json!(location(&cluster).await.status.absent_volumes), json!({"newer": "ns/later"}));
+    assert!(Report::read(&cluster.client).await.unwrap().has_absent_volumes);
+}
+
+#[tokio::test(start_paused = true)]
 async fn no_backup_is_restorable_while_a_pack_cannot_be_read() {
     let mut cluster = backed_up().await;
     cluster.stop_controller();
