@@ -336,7 +336,7 @@ fn test((condition, lower_only): &Test) -> Vec<Instruction> {
 mod tests {
     use libcontainer::oci_spec::runtime::Capability;
 
-    use super::super::{default_profile, profile};
+    use super::super::{default_profile, profile, protect_quotas};
     use super::*;
 
     /// A minimal BPF interpreter.
@@ -459,6 +459,29 @@ mod tests {
         ] {
             let number = number(Architecture::X86, name).unwrap();
             assert_eq!(run(&program, 0, number, [selector, 0, 0, 0, 0, 0]), expected, "{name} {selector}");
+        }
+    }
+
+    #[test]
+    fn any_profile_can_be_made_to_keep_files_in_their_quota_project() {
+        const GET_FLAGS: u64 = 0x8008_6601;
+        const UNSUPPORTED: u32 = 0x0005_0019;
+        let mut allowlist =
+            profile::deny_except(vec![profile::rule(&["ioctl", "file_setattr"], Action::ScmpActAllow)]);
+        allowlist.set_architectures(Some(HOST_ARCHITECTURES.map(Architecture::name).into()));
+        for base in [None, Some(default_profile(&[].into())), Some(allowlist)] {
+            let program = compile(&protect_quotas(base)).unwrap();
+            for architecture in HOST_ARCHITECTURES {
+                let verdict = |name: &str, command: u64| {
+                    let call = number(architecture, name).unwrap();
+                    run(&program, architecture.audit(), call, [3, command, 0, 0, 0, 0])
+                };
+                for command in [0x401c_5820, 0x4008_6602, 0x4004_6602, 0x1_4008_6602] {
+                    assert_eq!(verdict("ioctl", command), UNSUPPORTED, "{command:x}");
+                }
+                assert_eq!(verdict("ioctl", GET_FLAGS), ALLOW);
+                assert_ne!(verdict("file_setattr", 0), ALLOW);
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! Builds the `RuntimeDefault` profile from `data/default.txt`.
+//! Builds the `RuntimeDefault` profile from `data/default.txt`, and the rules that protect project quotas.
 
 use libcontainer::oci_spec::runtime::{Capabilities, LinuxSeccompArgBuilder};
 
@@ -7,6 +7,10 @@ use super::syscalls::HOST_ARCHITECTURES;
 
 /// The native architecture's name in `data/default.txt`.
 const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "aarch64" } else { "x86_64" };
+
+/// The ioctls with which a file's owner can change its quota project, or stop a directory from passing it on:
+/// `FS_IOC_FSSETXATTR`, `FS_IOC_SETFLAGS` and `FS_IOC32_SETFLAGS`.
+const QUOTA_IOCTLS: [&str; 3] = ["0x401c5820", "0x40086602", "0x40046602"];
 
 /// Returns the default profile for a container with these capabilities. A capability allows its related
 /// system calls.
@@ -26,6 +30,31 @@ pub fn default_profile(capabilities: &Capabilities) -> Profile {
     });
     let mut profile = profile::deny_except(rules.collect());
     profile.set_architectures(Some(HOST_ARCHITECTURES.map(|architecture| architecture.name()).into()));
+    profile
+}
+
+/// Adds the rules that keep files in their quota project to a profile, or to none. The calls fail as on a file
+/// system that lacks them, with `ENOTTY` or `EOPNOTSUPP`.
+pub fn protect_quotas(base: Option<Profile>) -> Profile {
+    let mut profile = base.unwrap_or_else(|| {
+        let mut unconfined = Profile::default();
+        unconfined.set_default_action(Action::ScmpActAllow);
+        unconfined.set_architectures(Some(HOST_ARCHITECTURES.map(|architecture| architecture.name()).into()));
+        unconfined
+    });
+    let own = profile.syscalls().clone().unwrap_or_default();
+    let ioctls = QUOTA_IOCTLS.map(|command| rule(&["errno", "25", "ioctl", "if", "1", "==", command]));
+    let mut rules: Vec<Rule> = ioctls.into_iter().flatten().collect();
+    // Naming so recent a call in an older allowlist would make the calls in between fail with `EPERM` instead
+    // of `ENOSYS`.
+    if matches!(profile.default_action(), Action::ScmpActAllow | Action::ScmpActLog)
+        || own.iter().flat_map(Rule::names).any(|name| name == "file_setattr")
+    {
+        rules.extend(rule(&["errno", "95", "file_setattr"]));
+    }
+    // The first matching rule applies.
+    rules.extend(own);
+    profile.set_syscalls(Some(rules));
     profile
 }
 

@@ -15,6 +15,6 @@ mod filter;
 pub mod profile;
 mod syscalls;
 
-pub use default::default_profile;
+pub use default::{default_profile, protect_quotas};
 pub use filter::Filter;
 pub use profile::Profile;

@@ -129,6 +129,7 @@ impl Sandbox {
             unified_cgroups: runtime.cgroups.is_unified(),
             controller_trees: runtime.cgroups.controller_trees(),
             available: runtime.available.clone(),
+            has_project_quotas: mounts::has_project_quotas()?,
         })
     }
 

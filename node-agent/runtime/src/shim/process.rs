@@ -19,7 +19,7 @@ use super::labels::Transition;
 use super::program::Program;
 use super::users::UserNamespaceHandle;
 use crate::error::{Error, Result};
-use crate::seccomp::{Filter, Profile, default_profile};
+use crate::seccomp::{Filter, Profile, default_profile, protect_quotas};
 use crate::spec::capabilities;
 
 /// An OCI process spec that the shim applies.
@@ -40,7 +40,9 @@ impl Process {
     pub fn compile(&self, profile: &Profile) -> Result<Filter> {
         let bounding = self.0.capabilities().as_ref().and_then(|sets| sets.bounding().clone());
         let mut filter = Filter::of(profile)?;
-        filter.allows_spawn = *profile == default_profile(&bounding.unwrap_or_default());
+        let default = default_profile(&bounding.unwrap_or_default());
+        filter.allows_spawn =
+            *profile == default || [None, Some(default)].map(protect_quotas).contains(profile);
         Ok(filter)
     }
 

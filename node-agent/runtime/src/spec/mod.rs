@@ -78,6 +78,8 @@ pub struct SandboxContext {
     pub controller_trees: Vec<PathBuf>,
     /// The capabilities that the runtime can grant.
     pub available: Available,
+    /// Whether one of the node's file systems enforces project quotas.
+    pub has_project_quotas: bool,
 }
 
 /// The inputs for building a container's OCI spec.
@@ -131,7 +133,11 @@ impl Request<'_> {
             .set_masked_paths(Some(masked))
             .set_readonly_paths(Some(readonly))
             .set_devices(Some(mounts::devices(self.config, security.privileged)?))
-            .set_seccomp(seccomp::document(&security, &bounding.unwrap_or_default())?);
+            .set_seccomp(seccomp::document(
+                &security,
+                &bounding.unwrap_or_default(),
+                self.sandbox_context.has_project_quotas,
+            )?);
         let mut root = Root::default();
         root.set_path(self.rootfs.into()).set_readonly(Some(security.readonly_rootfs));
         let mut spec = Spec::default();
@@ -354,6 +360,7 @@ mod tests {
             unified_cgroups: false,
             controller_trees: vec!["/sys/fs/cgroup/memory".into()],
             available: Available::all(),
+            has_project_quotas: false,
         }
     }
 

@@ -8,28 +8,44 @@
 use std::fs::File;
 use std::io::Read;
 
-use libcontainer::oci_spec::runtime::Capabilities;
+use libcontainer::oci_spec::runtime::{Capabilities, Capability};
 use proto::cri::LinuxContainerSecurityContext as Security;
 use proto::cri::security_profile::ProfileType;
 use rustix::fs::{Mode, OFlags};
 
 use crate::error::{Error, Result};
 use crate::limits::SECCOMP_PROFILE_BYTES_MAX;
-use crate::seccomp::{Filter, Profile, default_profile, profile};
+use crate::seccomp::{Filter, Profile, default_profile, profile, protect_quotas};
 
-/// Returns the `linux.seccomp` section for a container with these capabilities, or `None` if it is unconfined
-/// or privileged.
-pub fn document(security: &Security, capabilities: &Capabilities) -> Result<Option<Profile>> {
-    let requested = security.seccomp.as_ref().filter(|_| !security.privileged);
-    let profile =
-        match requested.map(|requested| (requested.profile_type(), requested.localhost_ref.as_str())) {
-            None | Some((ProfileType::Unconfined, _)) => return Ok(None),
-            Some((ProfileType::RuntimeDefault, _)) => default_profile(capabilities),
-            Some((ProfileType::Localhost, path)) => read(path.strip_prefix("localhost/").unwrap_or(path))?,
-        };
+/// Returns the `linux.seccomp` section for a container with these capabilities, or `None` if it needs no filter.
+///
+/// Linux lets the owner of a file move it out of its quota project, or into that of another volume. On a node
+/// with project quotas, even an unconfined container therefore gets a filter that prevents this. Containers with
+/// a capability for changing file attributes are exempt, because the filter would make it useless.
+pub fn document(
+    security: &Security,
+    capabilities: &Capabilities,
+    has_project_quotas: bool,
+) -> Result<Option<Profile>> {
+    if security.privileged {
+        return Ok(None);
+    }
+    let requested = security.seccomp.as_ref();
+    let mut profile = match requested
+        .map(|requested| (requested.profile_type(), requested.localhost_ref.as_str()))
+    {
+        None | Some((ProfileType::Unconfined, _)) => None,
+        Some((ProfileType::RuntimeDefault, _)) => Some(default_profile(capabilities)),
+        Some((ProfileType::Localhost, path)) => Some(read(path.strip_prefix("localhost/").unwrap_or(path))?),
+    };
+    let is_exempt =
+        [Capability::SysAdmin, Capability::LinuxImmutable].iter().any(|it| capabilities.contains(it));
+    if has_project_quotas && !is_exempt {
+        profile = Some(protect_quotas(profile));
+    }
     // Report compilation errors now instead of at container start.
-    Filter::of(&profile)?;
-    Ok(Some(profile))
+    profile.as_ref().map(Filter::of).transpose()?;
+    Ok(profile)
 }
 
 fn read(path: &str) -> Result<Profile> {
@@ -66,6 +82,20 @@ mod tests {
     }
 
     #[test]
+    fn project_quotas_add_a_filter_to_unprivileged_containers() {
+        for (privileged, capability, is_filtered) in [
+            (false, Capability::Chown, true),
+            (false, Capability::SysAdmin, false),
+            (false, Capability::LinuxImmutable, false),
+            (true, Capability::Chown, false),
+        ] {
+            let security = Security { privileged, ..Security::default() };
+            let found = document(&security, &[capability].into(), true).unwrap();
+            assert_eq!(found, is_filtered.then(|| protect_quotas(None)));
+        }
+    }
+
+    #[test]
     fn syscalls_are_filtered_as_requested() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("audit.json");
@@ -73,7 +103,7 @@ mod tests {
         let file = file.to_string_lossy().into_owned();
         let of = |seccomp, privileged| {
             let security = Security { seccomp, privileged, ..Security::default() };
-            document(&security, &[].into()).map(|found| found.map(|p| json!(p.default_action())))
+            document(&security, &[].into(), false).map(|found| found.map(|p| json!(p.default_action())))
         };
         let default = profile(ProfileType::RuntimeDefault, "");
         assert_eq!(of(default.clone(), false).unwrap(), Some(json!("SCMP_ACT_ERRNO")));

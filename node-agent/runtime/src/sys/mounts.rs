@@ -211,6 +211,13 @@ pub fn unmount_below(directory: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Whether any file system is mounted with project quotas. This is not cached, because a disk can be mounted at
+/// any time.
+pub fn has_project_quotas() -> Result<bool> {
+    let table = fs::read("/proc/self/mounts").map_err(Error::file("reading", "/proc/self/mounts"))?;
+    Ok(table.split(|byte| matches!(byte, b' ' | b',')).any(|option| option == b"prjquota"))
+}
+
 /// Makes the mount that contains a canonical path shared, so that mounts propagate between namespaces. systemd
 /// does this for all mounts, but other init systems may not.
 pub fn share(path: &Path) -> Result<()> {
