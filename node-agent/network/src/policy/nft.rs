@@ -32,8 +32,9 @@ pub fn transaction(options: &Options, before: Option<&RuleSet>, after: &RuleSet)
 /// connections; replies are allowed. Traffic between a node and its pods is always allowed, except that
 /// cluster DNS and the ingress proxy are treated as pods. The proxy's traffic is filtered after its SNAT.
 ///
-/// All traffic of unknown pods is dropped. These are new pods, and pods that still run after a force
-/// deletion. A [`Probe`] counts as a pod that no policy selects.
+/// All traffic of unknown pods is dropped. These are new pods, pods that still run after a force deletion, and
+/// pods on a CNI plugin's bridge that use an unassigned address. A [`Probe`] counts as a pod that no policy
+/// selects.
 ///
 /// On a CNI plugin's bridge, link-local, multicast and broadcast packets cannot be attributed to pods, so
 /// they are dropped. Neighbor discovery is always allowed, like ARP.
@@ -42,6 +43,7 @@ fn skeleton(
 ) -> String {
     let (ip, family) = (Family::of(*dns).nft(), if dns.is_ipv4() { 4 } else { 6 });
     let (bridges, probe) = (bridge_group(*group), Probe::INTERFACE);
+    let pod_links = format!("{{ {group}, {bridges} }}");
     format!(
         "table inet {table} {{
 \tset pods-4 {{ typeof ip daddr; }}
@@ -63,10 +65,10 @@ fn skeleton(
 \tchain forward {{
 \t\ttype filter hook forward priority filter + 10; policy accept;
 \t\tiifgroup {bridges} oifgroup {bridges} jump bridged
-\t\tiifgroup {group} iifname != \"{probe}\" ip saddr != @pods-4 drop
-\t\tiifgroup {group} iifname != \"{probe}\" ip6 saddr != @pods-6 drop
-\t\toifgroup {group} oifname != \"{probe}\" ip daddr != @pods-4 drop
-\t\toifgroup {group} oifname != \"{probe}\" ip6 daddr != @pods-6 drop
+\t\tiifgroup {pod_links} iifname != \"{probe}\" ip saddr != @pods-4 drop
+\t\tiifgroup {pod_links} iifname != \"{probe}\" ip6 saddr != @pods-6 drop
+\t\toifgroup {pod_links} oifname != \"{probe}\" ip daddr != @pods-4 drop
+\t\toifgroup {pod_links} oifname != \"{probe}\" ip6 daddr != @pods-6 drop
 \t\tct direction reply accept
 \t\tct state related accept
 \t\tip saddr . ip daddr @itself-4 accept
@@ -81,8 +83,8 @@ fn skeleton(
 \t\tmeta l4proto != {{ tcp, udp }} accept
 \t\tmeta l4proto . th dport != @proxy-ports accept
 \t\tct direction reply accept
-\t\tiifgroup {group} ip saddr != @pods-4 drop
-\t\tiifgroup {group} ip6 saddr != @pods-6 drop
+\t\tiifgroup {pod_links} ip saddr != @pods-4 drop
+\t\tiifgroup {pod_links} ip6 saddr != @pods-6 drop
 \t\tip saddr vmap @egress-4
 \t\tip6 saddr vmap @egress-6
 \t}}
@@ -91,15 +93,15 @@ fn skeleton(
 \t\tmeta skuid {user} ct direction original jump proxy-to-pod
 \t}}
 \tchain proxy-to-pod {{
-\t\toifgroup {group} ip daddr != @pods-4 drop
-\t\toifgroup {group} ip6 daddr != @pods-6 drop
+\t\toifgroup {pod_links} ip daddr != @pods-4 drop
+\t\toifgroup {pod_links} ip6 daddr != @pods-6 drop
 \t\tip daddr vmap @ingress-4
 \t\tip6 daddr vmap @ingress-6
 \t}}
 \tchain dns {{
 \t\ttype filter hook input priority filter + 10; policy accept;
 \t\t{ip} daddr != {dns} accept
-\t\tiifgroup {group} iifname != \"{probe}\" {ip} saddr != @pods-{family} drop
+\t\tiifgroup {pod_links} iifname != \"{probe}\" {ip} saddr != @pods-{family} drop
 \t\t{ip} saddr vmap @egress-{family}
 \t}}
 }}

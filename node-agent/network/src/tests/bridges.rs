@@ -68,8 +68,12 @@ fn pods_on_a_bridge_reach_each_other_only_at_addresses_that_policies_cover() {
     for address in uncovered {
         wait_for(address, || arrives(&pods, address));
     }
-    let rules = RuleSet { is_enforced: true, ..RuleSet::default() };
-    nft(&node, &policy::nft::transaction(&enforcer, None, &rules));
+    let enforce = |known: &[&str]| {
+        let pods = known.iter().map(|address| address.parse().unwrap()).collect();
+        let rules = RuleSet { is_enforced: true, pods, ..RuleSet::default() };
+        nft(&node, &policy::nft::transaction(&enforcer, None, &rules));
+    };
+    enforce(&["10.0.0.2", "10.0.0.3", "fd00::2", "fd00::3"]);
     // These addresses have not been resolved yet, so they need ARP and neighbor discovery.
     for address in ["10.0.0.3:7", "[fd00::3]:7"] {
         wait_for(address, || arrives(&pods, address));
@@ -77,5 +81,13 @@ fn pods_on_a_bridge_reach_each_other_only_at_addresses_that_policies_cover() {
     for address in uncovered {
         wait_for(address, || arrives(&shared, address) && arrives(&other, address));
         assert!(!arrives(&pods, address), "{address}");
+    }
+    // No policy selects an address that no pod reports, so it may neither send nor receive.
+    for known in [["10.0.0.2", "fd00::2"], ["10.0.0.3", "fd00::3"]] {
+        enforce(&known);
+        for address in ["10.0.0.3:7", "[fd00::3]:7"] {
+            wait_for(address, || arrives(&shared, address));
+            assert!(!arrives(&pods, address), "{address} with {known:?}");
+        }
     }
 }
