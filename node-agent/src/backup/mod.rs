@@ -24,6 +24,7 @@ use async_trait::async_trait;
 use client::{
     Informer,
     error::chain,
+    local_volumes::CREATED_ON,
     refs,
     volume_tasks::{Action, Mode, NodeCopy, Phase, Spec, Status, VolumeTask},
     volumes,
@@ -321,6 +322,11 @@ impl Runner {
     async fn back_up(&self, task: &Spec, mode: Mode, transfer: &mut Transfer) -> Result<String, Error> {
         transfer.repository.clone_from(&task.volume);
         let volume: Box<PersistentVolume> = Box::new(self.shared.client.all().get(&task.volume).await?);
+        // A volume has no directory until its first mount, so its first backup takes the place of that mount.
+        if volumes::annotation(&volume.metadata, CREATED_ON).is_none() {
+            let (client, directory) = (&self.shared.client, self.directory.clone());
+            Box::pin(local::open(client, directory, &task.node_name, &volume, false)).await?;
+        }
         let _permit = match mode {
             Mode::Live => self.moves.acquire().await.ok(),
             Mode::Consistent => {

@@ -111,7 +111,11 @@ fn stateful_set(name: &str, script: &str, source: &Value) -> Value {
         "workingDir": "/data", "volumeMounts": [{"name": "data", "mountPath": "/data"}]});
     let claim = json!({"metadata": {"name": "data", "annotations": {"volumes.kontiki.io/recovery": "automatic"}},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}, "dataSource": source}});
+    // No container mounts this claim, but it must move and be recovered with the other one.
+    let mut unused = claim.clone();
+    unused["metadata"]["name"] = "unused".into();
+    let claims = if source.is_null() { vec![claim, unused] } else { vec![claim] };
     json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": name}, "spec": {
-        "selector": {"matchLabels": {"app": name}}, "volumeClaimTemplates": [claim],
+        "selector": {"matchLabels": {"app": name}}, "volumeClaimTemplates": claims,
         "template": {"metadata": {"labels": {"app": name}, "annotations": hooks}, "spec": {"containers": [container]}}}})
 }

@@ -9,6 +9,7 @@ use client::{
 use super::{
     lineage::{self, Candidate},
     observed::{ATTEMPTS_MAX, Action, Observed, Step, failure},
+    volume,
 };
 use crate::{
     Catalog, Error,
@@ -97,7 +98,13 @@ fn sources(seen: &Observed, member: &VolumeProgress, catalog: &Catalog) -> Step<
     let spec = seen.spec();
     let is_replaced = spec.type_ == OperationType::Restore && member.name == spec.volume;
     let is_rollback = is_replaced && spec.overwrite && (member.rollback || seems_intact(seen, member));
-    if !is_rollback && let Some(bytes) = live_bytes(seen, member)? {
+    // A node creates the directory of a new volume for the upload. Only that node can tell that it has no data,
+    // because a restored cluster may not know of the first mount.
+    let is_empty = !is_replaced
+        && catalog.backups.is_empty()
+        && seems_intact(seen, member)
+        && seen.volumes.get(&member.name).is_some_and(volume::is_new);
+    if !is_rollback && let Some(bytes) = live_bytes(seen, member)?.or(is_empty.then_some(0)) {
         if is_replaced {
             return Err(seen.fail(&Error::HasNewerData(member.node.clone())));
         }

@@ -9,6 +9,7 @@ use client::{
     driver::{After, Reconcile},
     error::chain,
     events::EventType,
+    local_volumes::CREATED_ON,
     refs,
     volume_backups::RESTORED,
     volume_tasks::{self, Action, HOLD, Spec},
@@ -141,6 +142,11 @@ async fn adopt_catalog(shared: &Arc<Shared>, current: &PersistentVolume) -> Resu
     let annotations = &mut patch["metadata"]["annotations"];
     let may_recover = !catalog.backups.is_empty();
     annotations[RESTORED] = json!(may_recover.then(|| clock::now().as_second().to_string()));
+    // The cluster backup predates the first mount. A node without the data must not create an empty directory,
+    // whose backup would become the newest one.
+    if may_recover && !has_switched && volume::is_new(current) {
+        annotations[CREATED_ON] = json!(objects::affinity(current));
+    }
     if has_switched || !volume::is_unfilled(current) {
         annotations[HOLD] = Value::Null;
     }

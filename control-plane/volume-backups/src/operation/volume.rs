@@ -35,6 +35,11 @@ pub(super) fn is_unfilled(volume: &PersistentVolume) -> bool {
     annotation(&volume.metadata, SOURCE).is_some()
 }
 
+/// Whether the volume starts empty, and no node has reported creating its directory.
+pub(super) fn is_new(volume: &PersistentVolume) -> bool {
+    annotation(&volume.metadata, CREATED_ON).is_none() && !is_unfilled(volume)
+}
+
 /// Builds the patch that blocks or allows new mounts.
 pub(super) fn hold_patch(is_held: bool) -> Value {
     json!({"metadata": {"annotations": {HOLD: is_held.then_some(HOLD_REASON)}}})

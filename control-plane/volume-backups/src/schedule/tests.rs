@@ -173,6 +173,18 @@ fn only_a_recent_usable_backup_satisfies_the_schedule() {
 }
 
 #[test]
+fn a_volume_that_was_never_mounted_is_backed_up_once_its_pod_runs() {
+    for (phase, due) in [("Pending", 0), ("Running", 1)] {
+        let mut view = cluster("x/a@1");
+        let volume = view.volume("a");
+        Arc::make_mut(&mut volume.object).metadata.annotations.as_mut().unwrap().remove(CREATED_ON);
+        volume.policy.interval = Some(900);
+        volume.pods.push(object(json!({"metadata": {}, "status": {"phase": phase}})));
+        assert_eq!(view.due().len(), due, "{phase}");
+    }
+}
+
+#[test]
 fn a_backup_is_not_repeated_while_other_caches_lag() {
     let mut view = cluster("x/a@1");
     view.volume("a").policy.interval = Some(900);

@@ -103,9 +103,12 @@ fn is_backup_due(view: &View, volume: &Volume) -> bool {
             && Some(backup.spec.epoch) > outdated_epoch
             && view.age(backup.spec.time.as_ref()) < interval
     };
+    // A running pod never mounts a volume that none of its containers uses, but cannot be recovered without it.
+    let is_in_use = annotation(&volume.object.metadata, CREATED_ON).is_some()
+        || volume.pods.iter().any(|pod| objects::phase(pod) == "Running");
     volume.is_durable()
         && volume.is_live()
-        && annotation(&volume.object.metadata, CREATED_ON).is_some()
+        && is_in_use
         && !volume.backups.iter().any(|backup| is_current(backup))
 }
 

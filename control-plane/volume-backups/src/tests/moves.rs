@@ -1,6 +1,9 @@
 //! Backups and moves lose no write and cause no outage (invariant D7).
 
-use client::volume_tasks::{Action, EPOCH, HOLD, VolumeTask};
+use client::{
+    local_volumes::CREATED_ON,
+    volume_tasks::{Action, EPOCH, HOLD, VolumeTask},
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -40,6 +43,20 @@ async fn a_move_copies_the_rest_only_after_the_pod_has_terminated() {
     assert!(!cluster.has_pod().await, "the replacement was bound to the old node");
     assert_eq!(cluster.count(|action| *action == Action::Retire { keep: false }), 1);
     assert_eq!(cluster.tasks().await, []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_without_a_directory_moves_only_if_it_was_never_mounted() {
+    let mut cluster = Cluster::new().await;
+    cluster.world().copies.clear();
+    assert_has(&cluster.run(move_to_b()).await, "node a does not have the data");
+    cluster.annotate("v", json!({CREATED_ON: null})).await;
+    cluster.request(move_to_b()).await;
+    cluster.until(is_upload).await;
+    // The node creates the directory.
+    cluster.write("v", "empty").await;
+    assert_eq!(cluster.finish().await, "Succeeded: Moved from node a to node b");
+    assert_eq!(cluster.read("v").await, "empty on b");
 }
 
 #[tokio::test(start_paused = true)]

@@ -313,6 +313,17 @@ async fn a_restored_cluster_recovers_missing_data_but_leaves_an_unknown_node_alo
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_restored_cluster_learns_from_the_backups_that_a_volume_was_mounted() {
+    let mut cluster = backed_up().await;
+    cluster.annotate("v", json!({CREATED_ON: null})).await;
+    let saved = save(&cluster).await;
+    restore_cluster(&mut cluster, saved).await;
+    cluster.settle().await;
+    let volume = cluster.client.all::<PersistentVolume>().get("v").await.unwrap();
+    assert_eq!(json!(volume)["metadata"]["annotations"][CREATED_ON], "a");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_recovery_in_place_stops_the_pods_only_if_their_data_has_reappeared() {
     for (is_lost, expected) in [(true, "two on a"), (false, "new on a")] {
         let mut cluster = backed_up().await;
