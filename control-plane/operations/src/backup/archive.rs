@@ -55,6 +55,8 @@ pub struct Manifest {
     /// Peer URLs of all store members.
     #[serde(default)]
     pub(super) peer_urls: Vec<String>,
+    /// The directory in which the server had found a location's identity, if any.
+    pub(super) identified_location: Option<String>,
     /// Shared cluster keys, by path relative to the PKI directory.
     pub(super) keys: BTreeMap<PathBuf, String>,
     /// Configuration files, by their absolute paths.

@@ -14,8 +14,8 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
-    CompletedBackup, Entry, Error, Key, Location, Manifest, Source, archive,
-    location::{Writer, check_mounted, expired},
+    CompletedBackup, Entry, Error, Key, Location, Manifest, STATE, Source, archive,
+    location::{IDENTIFIED, Writer, check_mounted, expired},
 };
 use crate::files::{failed, read};
 
@@ -101,7 +101,9 @@ impl Job {
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let peer_urls = self.peer_urls();
         let lineage = crate::lineage::of(&self.data_dir);
-        let manifest = Manifest { version, lineage, source: self.source.clone(), peer_urls, keys, files };
+        let identified_location = fs::read_to_string(self.data_dir.join(STATE).join(IDENTIFIED)).ok();
+        let source = self.source.clone();
+        let manifest = Manifest { version, lineage, source, peer_urls, identified_location, keys, files };
         let manifest = serde_json::to_vec(&manifest);
         let manifest = manifest.map_err(Error::WriteManifest)?;
         let output = Output { writer: location.create(entry, left + manifest.len() as u64)?, bytes: 0 };

@@ -23,7 +23,7 @@ use crate::files::{create_dir, failed, free_bytes, write_private};
 /// The file with a location's identity, which the volume controller creates.
 pub const ID: &str = "/identity/id";
 /// The state file that names the directory in which this server last found an identity.
-const IDENTIFIED: &str = "identified-location";
+pub(super) const IDENTIFIED: &str = "identified-location";
 const PREFIX: &str = "kontiki-";
 const SUFFIX: &str = ".backup";
 /// Disk space that a backup must leave free: twice the free space that the store requires to accept writes.

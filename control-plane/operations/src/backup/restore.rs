@@ -36,7 +36,8 @@ use store::{
 use tracing::warn;
 
 use super::{
-    Error, Key, Location, Manifest, Source, archive, fence,
+    Error, Key, Location, Manifest, STATE, Source, archive, fence,
+    location::IDENTIFIED,
     probe::{self, Dialer, Outcome},
 };
 use crate::{
@@ -98,6 +99,7 @@ pub struct Member {
 /// removes those files.
 pub struct Pending {
     data_dir: PathBuf,
+    identified_location: Option<String>,
     is_finished: bool,
     _lock: File,
 }
@@ -156,7 +158,9 @@ impl Archive {
         undo(data_dir)?;
         let staging = data_dir.join(STAGING);
         create_dir(&staging)?;
-        let pending = Pending { data_dir: data_dir.to_owned(), is_finished: false, _lock: lock };
+        let identified_location = self.manifest.identified_location.take();
+        let pending =
+            Pending { data_dir: data_dir.to_owned(), identified_location, is_finished: false, _lock: lock };
         for (path, content) in archive::decode(&self.manifest.keys)? {
             if !path.components().all(|part| matches!(part, Component::Normal(_))) {
                 return Err(Error::Damaged(format!("{} is not a valid key path", path.display())));
@@ -191,6 +195,10 @@ impl Pending {
     /// Commits the restore, allowing a server to start.
     pub fn finish(mut self) -> Result<(), Error> {
         crate::lineage::forget(&self.data_dir)?;
+        // This machine may never have mounted the share, so it could not tell the mount point from the location.
+        if let Some(location) = &self.identified_location {
+            write_private(&self.data_dir.join(STATE).join(IDENTIFIED), location.as_bytes())?;
+        }
         remove(&self.data_dir.join(STAGING))?;
         self.is_finished = true;
         Ok(sync(&self.data_dir)?)

@@ -93,6 +93,10 @@ async fn restore_recovers_secrets_and_keys_without_overwriting() {
     while !has_old_lease(&old).await {
         tokio::task::yield_now().await;
     }
+    let share = scratch.path().join("share");
+    let check_share = |dir: &Path| check_mounted(share.to_str().unwrap(), dir);
+    crate::files::write_private(&share.join("identity/id"), b"id").unwrap();
+    check_share(&old_dir).unwrap();
     let (first, _, completed) =
         (now(&old_dir).await.unwrap(), now(&old_dir).await.unwrap(), now(&old_dir).await.unwrap());
     assert!(!Path::new(&first.location).exists());
@@ -114,6 +118,8 @@ async fn restore_recovers_secrets_and_keys_without_overwriting() {
     let pending = restore(&completed.location, &key, &new_dir).await.unwrap();
     assert!(start(&new_dir, "new").await.err().unwrap().to_string().contains("is incomplete"));
     pending.finish().unwrap();
+    fs::remove_dir_all(&share).unwrap();
+    assert!(matches!(check_share(&new_dir), Err(Error::Unmounted(..))), "the share was never mounted here");
     let new = start(&new_dir, "new").await.unwrap();
     assert_eq!(new.pki().ca(), ca);
     assert_eq!(
