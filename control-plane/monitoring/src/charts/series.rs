@@ -97,6 +97,27 @@ impl Chart {
             column.drain(..hidden);
         }
     }
+
+    /// Takes the steps of `other` wherever this chart has no sample. They keep their own length.
+    pub fn filled_from(&self, other: &Self) -> Self {
+        let has_sample = |time_s: i64| self.step_at(time_s).is_some_and(|at| self.memory[at].is_some());
+        let own = self.rows().filter(|(time, _)| has_sample(*time) || other.step_at(*time).is_none());
+        let mut rows: Vec<_> = own.chain(other.rows().filter(|(time, _)| !has_sample(*time))).collect();
+        rows.sort_by_key(|(time, _)| *time);
+        Self::new(self.source, self.step_seconds, &rows)
+    }
+
+    /// Returns the index of the step that contains a time.
+    fn step_at(&self, time_s: i64) -> Option<usize> {
+        let at = self.times.partition_point(|time| *time <= time_s).checked_sub(1)?;
+        (time_s < self.times[at] + self.step_seconds).then_some(at)
+    }
+
+    fn rows(&self) -> impl Iterator<Item = (i64, Sample)> {
+        let Self { times, cpu, memory, receive, transmit, restarts, cpu_request, memory_request, .. } = self;
+        let columns = [cpu, memory, receive, transmit, restarts, cpu_request, memory_request];
+        times.iter().enumerate().map(move |(at, time)| (*time, columns.map(|column| column[at])))
+    }
 }
 
 /// Rounds small values to three significant digits, the precision of a point, so that a request of 100m
@@ -304,6 +325,29 @@ mod tests {
             let mut chart = Chart::new(source, 60, &rows);
             chart.hide_before(created_s);
             assert_eq!(chart, Chart::new(source, 60, &rows[hidden..]));
+        }
+    }
+
+    #[test]
+    fn builtin_samples_fill_the_times_that_prometheus_lacks() {
+        // A row is a minute and a value, or 0 for a gap. Each column has a different multiple of the value.
+        let chart = |source: &'static str, step_minutes: i64, rows: &[(i64, u8)]| {
+            let sample = |value: u8| -> Sample {
+                std::array::from_fn(|at| (value > 0).then(|| f64::from(value) * (at + 1) as f64))
+            };
+            let rows: Vec<_> = rows.iter().map(|(minute, value)| (minute * 60, sample(*value))).collect();
+            Chart::new(source, step_minutes * 60, &rows)
+        };
+        let builtin = chart("builtin", 1, &[(1, 1), (2, 1), (3, 1), (4, 1)]);
+        for (what, step_minutes, prometheus, expect) in [
+            ("enabled later", 1, vec![(3, 2), (4, 2)], vec![(1, 1), (2, 1), (3, 2), (4, 2)]),
+            ("an outage", 1, vec![(1, 2), (2, 0), (3, 2), (4, 0)], vec![(1, 2), (2, 1), (3, 2), (4, 1)]),
+            ("longer steps", 3, vec![(3, 2)], vec![(1, 1), (2, 1), (3, 2)]),
+            ("a gap in both", 5, vec![(0, 2), (5, 0), (10, 2)], vec![(0, 2), (5, 0), (10, 2)]),
+            ("all hidden", 1, vec![], vec![(1, 1), (2, 1), (3, 1), (4, 1)]),
+        ] {
+            let filled = chart("prometheus", step_minutes, &prometheus).filled_from(&builtin);
+            assert_eq!(filled, chart("prometheus", step_minutes, &expect), "{what}");
         }
     }
 

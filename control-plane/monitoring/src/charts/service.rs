@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use http::Method;
 use jiff::Timestamp;
 
-use super::{Charts, Usage, day::key, limits, queries, series::Chart};
+use super::{Charts, Usage, day::key, limits, queries};
 use crate::{Prometheus, logs::namespace_created};
 
 /// The namespaced resources that have charts, with their API groups.
@@ -62,18 +62,19 @@ impl Service for ChartService {
         let action = Action { verb: "get", group, resource, namespace, name, ..Action::default() };
         self.access.require(&call.caller, action).await?;
         let (start_s, end_s) = range(&call.query, Timestamp::now().as_second())?;
-        let chart = queries::chart(&self.prometheus, &subject, start_s, end_s).await.or_else(|| {
-            let series = self.charts.0.day.lock().get(&key(resource, namespace, name)).cloned();
-            series.map(|series| series.chart(start_s, end_s))
-        });
-        let mut chart = chart.unwrap_or_else(|| Chart::new("builtin", 60, &[]));
+        let mut queried = queries::chart(&self.prometheus, &subject, start_s, end_s).await;
+        let series = self.charts.0.day.lock().get(&key(resource, namespace, name)).cloned();
+        let mut builtin = series.unwrap_or_default().chart(start_s, end_s);
         // An earlier namespace of the same name may have belonged to another tenant.
         let anywhere = Action { verb: "get", group, resource, name, ..Action::default() };
         if !self.access.may(&call.caller, anywhere).await {
-            let created = namespace_created(&self.access, namespace);
-            chart.hide_before(created.map_or(i64::MAX, Timestamp::as_second));
+            let created_s = namespace_created(&self.access, namespace).map_or(i64::MAX, Timestamp::as_second);
+            builtin.hide_before(created_s);
+            if let Some(queried) = &mut queried {
+                queried.hide_before(created_s);
+            }
         }
-        ServiceResponse::json(&chart)
+        ServiceResponse::json(&queried.map(|queried| queried.filled_from(&builtin)).unwrap_or(builtin))
     }
 }
 

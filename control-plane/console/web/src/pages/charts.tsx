@@ -144,7 +144,7 @@ function Chart({ plot, samples }: { plot: Plot; samples: Samples }) {
         hour: "2-digit",
         minute: "2-digit",
         hourCycle: "h23",
-        ...(samples.stepSeconds * samples.times.length > 100_000 && { weekday: "short" }),
+        ...(samples.times.at(-1)! - samples.times[0]! > 100_000 && { weekday: "short" }),
       });
     const options: uPlot.Options = {
       width: element.clientWidth,
