@@ -224,7 +224,7 @@ for group; do
 		;;
 	upstream)
 		packages jq
-		conda_forge prometheus=2.34 prometheus
+		conda_forge prometheus=2.34 prometheus promtool
 		ensure "the CEL conformance tests" "$dir/cel-spec" github google/cel-spec v0.25.2
 		ensure "the kubernetes-mixin rules" "$dir/kube-prometheus" github prometheus-operator/kube-prometheus v0.18.0
 		;;

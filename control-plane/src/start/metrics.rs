@@ -42,7 +42,7 @@ mod tests {
     use crate::ControlPlane;
 
     /// Each metrics endpoint, with the prefixes of the series that the kubernetes-mixin dashboards and alerts
-    /// query.
+    /// query, and of headers that differ in OpenMetrics.
     const PAGES: [(&str, &[&str]); 5] = [
         (
             "/metrics",
@@ -50,6 +50,7 @@ mod tests {
                 r#"apiserver_request_total{code="201",verb="POST",group="",version="v1",resource="nodes",subresource="",scope="resource"}"#,
                 r#"apiserver_request_sli_duration_seconds_bucket{le="5.0",verb="LIST",group="",version="",resource="",subresource="",scope="namespace"}"#,
                 "apiserver_request_terminations_total{",
+                "# TYPE apiserver_request_total counter",
                 "apiserver_client_certificate_expiration_seconds_count ",
                 "process_cpu_seconds_total ",
                 "process_resident_memory_bytes ",
@@ -75,7 +76,14 @@ mod tests {
                 "rest_client_request_duration_seconds_bucket{",
             ],
         ),
-        ("/metrics/etcd", &["etcd_server_has_leader 1", "etcd_disk_wal_fsync_duration_seconds_bucket{"]),
+        (
+            "/metrics/etcd",
+            &[
+                "etcd_server_has_leader 1",
+                "# TYPE etcd_server_health_success untyped",
+                "etcd_disk_wal_fsync_duration_seconds_bucket{",
+            ],
+        ),
         (
             "/metrics/state",
             &[

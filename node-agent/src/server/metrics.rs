@@ -106,7 +106,8 @@ fn pod_counts(page: &mut Page, pods: &[Arc<Pod>], statics: usize) {
 pub fn of_parts(shared: &Shared, page: &str) -> String {
     let mut text = String::new();
     shared.metrics.iter().filter(|(known, _)| *known == page).for_each(|(_, write)| write(&mut text));
-    text
+    // Some components write OpenMetrics.
+    prometheus_text::to_plain(&text)
 }
 
 /// Counts desired and actual volumes by plugin. A pod with a sandbox has all its volumes set up.

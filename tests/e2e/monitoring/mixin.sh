@@ -5,9 +5,9 @@
 #
 #   tests/e2e/monitoring/mixin.sh RULES
 #
-# RULES is kube-prometheus' manifests/kubernetesControlPlane-prometheusRule.yaml. Needs root, kubectl, jq, and
-# static binaries of Prometheus ($PROMETHEUS) and BusyBox ($BUSYBOX). $KONTIKI is the binary to test. Takes
-# about four minutes.
+# RULES is kube-prometheus' manifests/kubernetesControlPlane-prometheusRule.yaml. Needs root, kubectl, jq,
+# promtool, and static binaries of Prometheus ($PROMETHEUS) and BusyBox ($BUSYBOX). $KONTIKI is the binary to
+# test. Takes about four minutes.
 set -euo pipefail
 rules=${1:?give the file with the rules of kubernetes-mixin}
 kontiki=${KONTIKI:-kontiki}
@@ -115,6 +115,15 @@ await "no alert fires or is pending on a healthy cluster" 60 values ALERTS alert
 
 twice() { values 'count by (__name__) (count by (__name__, job) ({job=~"apiserver|kube-scheduler|kube-controller-manager|etcd|kube-state-metrics", __name__!~"up|scrape_.*|rest_client_.*|workqueue_.*|leader_election_.*|.*:.*|ALERTS.*"})) > 1' __name__; }
 await "no series of a server is at two of its endpoints" 1 twice
+lint_findings() {
+	# Dashboards query these names, which promtool also reports for etcd and node exporter.
+	local upstream="^node_(memory|netstat)_.*'camelCase'|^etcd_debugging_mvcc_db_compaction_total_duration_milliseconds use base unit"
+	local path node=/api/v1/nodes/$survivor/proxy
+	for path in /metrics{,/slis,/scheduler,/controller-manager,/etcd,/state} "$node"/metrics{,/cadvisor,/probes,/resource,/node,/proxy,/dns,/ingress}; do
+		kubectl get --raw "$path" | promtool check metrics 2>&1 | grep -Ev "$upstream" | sed "s|^|$path: |" || true
+	done
+}
+await "promtool accepts the metrics endpoints" 1 lint_findings
 charted() { kubectl get --raw "/kontiki/v1/charts/$1?seconds=3600" | jq -e '.source == "prometheus"' >/dev/null; }
 # Data points are aligned to the query step, which is one minute for a one-hour range.
 await "the charts come from Prometheus" 90 charted namespaces/default/deployments/web

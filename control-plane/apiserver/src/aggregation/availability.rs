@@ -186,7 +186,7 @@ impl Outages {
 impl Aggregator {
     /// Appends the `aggregator_unavailable_apiservice` and `aggregator_unavailable_apiservice_total` metrics.
     pub fn write_metrics(&self, text: &mut String) {
-        let (all, mut page) = (self.outages.lock(), Page::new(Format::Plain));
+        let (all, mut page) = (self.outages.lock(), Page::new(Format::OpenMetrics));
         let help = "Whether an extension server is unavailable.";
         let mut family = page.family("aggregator_unavailable_apiservice", Kind::Gauge, help);
         for (name, outages) in all.iter() {
@@ -201,7 +201,7 @@ impl Aggregator {
                 family.value(&[("name", name), ("reason", reason)], f64::from(*count));
             }
         }
-        text.push_str(&page.end());
+        text.push_str(page.end().trim_end_matches("# EOF\n"));
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 use api::Status;
 use http::{HeaderValue, header};
 use parking_lot::RwLock;
+use prometheus_text::Format;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -79,9 +80,11 @@ pub async fn serve(handler: &Handler, context: &Context) -> Reply {
         ["version"] => Ok(reply::json(200, &version(context.registry.catalog().version()))),
         ["flagz"] => handler.pages.flagz(context),
         ["statusz"] => handler.pages.statusz(context),
-        ["metrics"] => Ok(metrics(handler, &context.registry)),
+        ["metrics"] => Ok(exposition(context, metrics(handler, &context.registry))),
         ["metrics", "slis"] => Ok(health::indicators(&handler.readiness).await),
-        ["metrics", component] => component_metrics(handler, component).await,
+        ["metrics", component] => {
+            component_metrics(handler, component).await.map(|text| exposition(context, text))
+        }
         ["api"] => aggregated::or(&handler.aggregator, context, groups::core_versions, true),
         ["apis"] => aggregated::or(&handler.aggregator, context, groups::group_list, false),
         ["api", "v1"] => groups::resources(context, "", "v1"),
@@ -178,7 +181,7 @@ fn version(served: api::KubernetesVersion) -> serde_json::Value {
     })
 }
 
-fn metrics(handler: &Handler, registry: &registry::Registry) -> Response {
+fn metrics(handler: &Handler, registry: &registry::Registry) -> String {
     handler.metrics.retain_served(&registry.catalog());
     let mut text = handler.metrics.text();
     handler.aggregator.write_metrics(&mut text);
@@ -186,19 +189,25 @@ fn metrics(handler: &Handler, registry: &registry::Registry) -> Response {
     for report in handler.reports.read().iter() {
         report.metrics(&mut text);
     }
-    exposition(text)
+    text
 }
 
-/// Serves the metrics of another component in this process. Each component is scraped as a separate job.
-async fn component_metrics(handler: &Handler, component: &str) -> Reply {
+/// Returns the metrics of another component in this process. Each component is scraped as a separate job.
+async fn component_metrics(handler: &Handler, component: &str) -> Result<String, Status> {
     let page = handler.reports.read().iter().find_map(|report| report.component_metrics(component));
     let text = page.ok_or_else(Status::no_such_resource)?.await;
-    text.map(exposition).ok_or_else(|| Status::unavailable("the component returned no metrics"))
+    text.ok_or_else(|| Status::unavailable("the component returned no metrics"))
 }
 
-fn exposition(mut text: String) -> Response {
-    text.push_str("# EOF\n");
-    reply::bytes(200, "application/openmetrics-text; version=1.0.0; charset=utf-8", text)
+/// Serves OpenMetrics text in the client's format. Tools such as `promtool` read only the older text format.
+fn exposition(context: &Context, text: String) -> Response {
+    let accept = context.headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    let format = Format::wanted(accept.unwrap_or_default());
+    let text = match format {
+        Format::Plain => prometheus_text::to_plain(&text),
+        Format::OpenMetrics => text + "# EOF\n",
+    };
+    reply::bytes(200, format.content_type(), text)
 }
 
 /// Returns a document's ETag: its SHA-256 digest in uppercase hexadecimal.

@@ -63,6 +63,18 @@ async fn an_extension_server_takes_the_metrics_over() {
 }
 
 #[tokio::test]
+async fn the_accept_header_selects_the_format_of_metrics() {
+    let cluster = Cluster::start().await;
+    for (accept, is_open) in [("*/*", false), ("application/openmetrics-text", true)] {
+        let page = cluster.admin().await.with("accept", accept).get("/metrics").await;
+        let text = String::from_utf8_lossy(&page.body);
+        assert_eq!(text.matches("# EOF\n").count(), usize::from(is_open), "{accept}");
+        assert_eq!(text.contains("# TYPE apiserver_handler_panics_total counter"), !is_open, "{accept}");
+        assert!(!(is_open && text.contains(" untyped\n")), "OpenMetrics has no such type");
+    }
+}
+
+#[tokio::test]
 async fn the_series_of_a_custom_resource_last_as_long_as_its_definition() {
     const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let cluster = Cluster::start().await;

@@ -86,9 +86,10 @@ impl Page {
     /// Starts a metric family. `name` is the series name, including any `_total` suffix.
     pub fn family<'a>(&'a mut self, name: &'a str, kind: Kind, help: &str) -> Family<'a> {
         let (title, kind) = match (kind, self.format) {
-            (Kind::Gauge, _) => (name, "gauge"),
+            (Kind::Gauge, Format::Plain) => (name, plain_type(name, "gauge")),
+            (Kind::Gauge, Format::OpenMetrics) => (name, "gauge"),
             (Kind::Histogram, _) => (name, "histogram"),
-            (Kind::Counter, Format::Plain) => (name, "counter"),
+            (Kind::Counter, Format::Plain) => (name, plain_type(name, "counter")),
             // OpenMetrics requires the `_total` suffix on a counter's series but not on its family. Some etcd
             // counters lack the suffix.
             (Kind::Counter, Format::OpenMetrics) => match name.strip_suffix("_total") {
@@ -175,6 +176,35 @@ impl Family<'_> {
     }
 }
 
+/// Converts families in OpenMetrics to the Prometheus text format, and leaves families in that format as they
+/// are. The series must have no timestamps or exemplars.
+pub fn to_plain(text: &str) -> String {
+    let (mut plain, mut help) = (String::with_capacity(text.len()), "");
+    for line in text.lines() {
+        let header = |prefix: &str| line.strip_prefix(prefix).and_then(|rest| rest.split_once(' '));
+        if let Some((_, found)) = header("# HELP ") {
+            help = found;
+        } else if let Some((name, kind)) = header("# TYPE ") {
+            let (suffix, kind) = match kind {
+                "counter" if !name.ends_with("_total") => ("_total", kind),
+                "info" => ("_info", "gauge"),
+                "unknown" => ("", "untyped"),
+                _ => ("", plain_type(name, kind)),
+            };
+            plain += &format!("# HELP {name}{suffix} {help}\n# TYPE {name}{suffix} {kind}\n");
+        } else if !line.starts_with('#') {
+            plain.extend([line, "\n"]);
+        }
+    }
+    plain
+}
+
+/// `promtool check metrics` requires the suffix `_total` on counters and rejects it on other types. Some
+/// upstream names break this rule. Dashboards query those names, so they are kept and declared as untyped.
+fn plain_type<'a>(name: &str, kind: &'a str) -> &'a str {
+    if name.ends_with("_total") == (kind == "counter") { kind } else { "untyped" }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -216,7 +246,7 @@ mod tests {
 # TYPE puts_total counter
 puts_total 3
 # HELP checks Checks
-# TYPE checks counter
+# TYPE checks untyped
 checks{to="a\"\\\n",b=""} 0.5
 # HELP took_seconds Time
 # TYPE took_seconds histogram
@@ -234,8 +264,27 @@ used 2 1500
             .replace("HELP puts_total", "HELP puts")
             .replace("TYPE puts_total", "TYPE puts")
             .replace("used 2 1500", "used 2 1.5")
-            .replace("checks counter", "checks unknown")
+            .replace("checks untyped", "checks unknown")
             .replace(r#"le="1""#, r#"le="1.0""#);
         assert_eq!(page(Format::OpenMetrics), open + "# EOF\n");
+    }
+
+    #[test]
+    fn converted_headers_name_their_series() {
+        let family = |name: &str, kind: &str, series: &str| {
+            format!("# HELP {name} Some help.\n# TYPE {name} {kind}\n{series} 1\n")
+        };
+        for (name, kind, series, plain_name, plain_kind) in [
+            ("a", "counter", "a_total", "a_total", "counter"),
+            ("a", "unknown", "a", "a", "untyped"),
+            ("a", "info", "a_info", "a_info", "gauge"),
+            ("a", "gauge", "a", "a", "gauge"),
+            ("a_total", "gauge", "a_total", "a_total", "untyped"),
+            ("a", "histogram", "a_sum", "a", "histogram"),
+        ] {
+            let plain = family(plain_name, plain_kind, series);
+            assert_eq!(to_plain(&(family(name, kind, series) + "# EOF\n")), plain);
+            assert_eq!(to_plain(&plain), plain);
+        }
     }
 }

@@ -17,6 +17,8 @@ fn node_metrics_and_charts_are_served_to_authorized_users() -> anyhow::Result<()
         ("metrics", "rest_client_requests_total"),
         ("metrics/proxy", "kubeproxy_sync_proxy_rules_duration_seconds_bucket"),
         ("metrics/dns", "coredns_autopath_success_total"),
+        ("metrics", "# TYPE rest_client_requests_total counter"),
+        ("metrics/dns", "# TYPE coredns_autopath_success_total counter"),
     ];
     for path in ["metrics", "metrics/proxy", "metrics/dns", "metrics/ingress"] {
         wait_for("each series is on its page and no other", || {

@@ -222,7 +222,7 @@ mod upstream {
     #[test]
     fn the_kubernetes_mixin_rules_have_data_and_alert() -> anyhow::Result<()> {
         const RULES: &str = "kube-prometheus/manifests/kubernetesControlPlane-prometheusRule.yaml";
-        require!(Root, Kubectl, Program("jq"), Program("prometheus"), Peer(RULES));
+        require!(Root, Kubectl, Program("jq"), Program("prometheus"), Program("promtool"), Peer(RULES));
         isolate()?;
         run(Command::new(source("monitoring/mixin.sh")).args(peer(RULES)))
     }
