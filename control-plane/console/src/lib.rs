@@ -9,7 +9,7 @@
 //! browser ─── console port ──┬─ files (web/)                        │
 //!                            ├─ /console/v1/session <───────────────┘ or an OIDC authorization code
 //!                            └─ session ─> credential ─> API server ─┬─ resources, logs, exec, history
-//!                                                                    └─ /kontiki/v1/{table,search,overview}
+//!                                                                    └─ /kontiki/v1/{table,search,overview,yaml}
 //! ```
 //!
 //! # Request handling
@@ -50,6 +50,7 @@ mod site;
 mod table;
 mod threads;
 mod view;
+mod yaml;
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -61,7 +62,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     codes::Codes, files::Pages, oidc::Oidc, search::Search, sessions::Sessions, site::Site, table::Tables,
-    threads::Threads,
+    threads::Threads, yaml::Yaml,
 };
 pub use self::{files::Files, oidc::OidcOptions};
 
@@ -107,6 +108,7 @@ pub fn start(
     let tables = Arc::new(Tables::new(access.clone(), threads.clone()));
     access.serve("table", tables.clone());
     access.serve("search", Arc::new(Search::new(access.clone(), threads)));
+    access.serve("yaml", Arc::new(Yaml { threads: Threads::new() }));
     access.serve("console", Arc::new(Codes { sessions: sessions.clone(), port: port.subscribe() }));
 
     let (frontend, ending) = (Frontend::new(server.clone()), stop.clone());

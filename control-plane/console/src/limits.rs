@@ -71,9 +71,12 @@ pub const PAST_TABLES_MAX: usize = 8;
 pub const PAST_PAGE: usize = 500;
 /// Maximum threads that sort, search and render tables concurrently.
 pub const THREADS_MAX: usize = 2;
-/// Concurrency limit that applies separately to table requests and to searches. This bounds the queue for the
-/// worker threads.
+/// Concurrency limit that applies separately to table requests, searches and YAML conversions. This bounds the
+/// queue for the worker threads.
 pub const CALLS_MAX: usize = 8;
+/// Maximum size of the JSON from a YAML conversion. The server holds it until the client has read it, and
+/// aliases and escapes can expand a request of a few kilobytes to 24 MiB.
+pub const CONVERTED_BYTES_MAX: usize = 4 << 20;
 
 /// Average interval between searches that the per-tenant rate limit allows. Searches are rate limited because
 /// each one scans all object names, regardless of the user's permissions.

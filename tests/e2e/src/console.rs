@@ -231,6 +231,7 @@ async fn the_console_requires_a_session_and_acts_as_its_user() -> anyhow::Result
 
     let ann = page.sign_in(&Sender::user(&server, "ann", &[])?).await?;
     ann.expect("GET", MAPS, 403).await?;
+    ensure!(ann.create("/kontiki/v1/yaml", json!({"a": 1})).await? == json!([{"a": 1}]));
     let mut revoked = map(api::revocation::NAME, 0);
     revoked["data"]["users"] = "ann".into();
     admin.create("/api/v1/namespaces/kube-system/configmaps", revoked).await?;

@@ -237,9 +237,19 @@ fn yaml(
     }
 }
 
+/// Parses a stream of YAML documents by the rules for a request body with strict validation.
+pub fn yaml_documents(text: &str) -> Result<Vec<Value>, Status> {
+    // A snippet of the source could put Secret data into the audit log.
+    api::yaml::documents(text, yaml_options(DuplicateKeyPolicy::Error))
+        .map_err(|why| Status::bad_request(format!("error decoding YAML: {}", why.without_snippet())))
+}
+
 fn parse_yaml(body: &[u8], duplicate_keys: DuplicateKeyPolicy) -> Result<Value, serde_saphyr::Error> {
-    let options = serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true, duplicate_keys: duplicate_keys };
-    api::yaml::document(body, options)
+    api::yaml::document(body, yaml_options(duplicate_keys))
+}
+
+fn yaml_options(duplicate_keys: DuplicateKeyPolicy) -> api::yaml::Options {
+    serde_saphyr::options! { strict_booleans: false, legacy_octal_numbers: true, duplicate_keys: duplicate_keys }
 }
 
 /// Formats a duplicate key error like Go's YAML parser. Returns `None` for other errors.
@@ -319,6 +329,16 @@ mod tests {
         let expect = json!({"a": {"b": [1, true, "x"]}});
         assert_eq!(with("application/json; charset=utf-8", r#"{"a":{"b":[1,true,"x"]}}"#).unwrap(), expect);
         assert_eq!(with("application/yaml", "a:\n  b: [1, yes, x]\n").unwrap(), expect);
+    }
+
+    #[test]
+    fn a_stream_of_documents_has_the_scalars_of_kubectl() {
+        let documents = yaml_documents("mode: 0400\n---\n[9007199254740993, yes, '0400']\n").unwrap();
+        assert_eq!(documents, [json!({"mode": 256}), json!([9_007_199_254_740_993_u64, true, "0400"])]);
+        for refused in ["password: hunter2\nb: [", "password: hunter2\npassword: hunter2"] {
+            let status = yaml_documents(refused).unwrap_err();
+            assert!(status.code == 400 && !status.message.contains("hunter2"), "{status}");
+        }
     }
 
     #[test]

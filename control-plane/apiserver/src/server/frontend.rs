@@ -27,6 +27,7 @@ pub use crate::revocable::Revocable;
 pub use crate::{
     authn::jwt::Provider,
     inflight::tenant,
+    rest::body::yaml_documents,
     tables::{IncludeObject, Printer, printer},
 };
 use crate::{
