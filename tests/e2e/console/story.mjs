@@ -10,6 +10,7 @@ const WEB = "/r/apps/deployments/shop/web";
 const FIELD = /containers\[web\]\.env.*DATABASE_HOST/;
 const LAST_LOG_LINE = "fatal: no such host: db.oders";
 const ROWS = "1 anchor\n2 balsa\n3 rope";
+const REPORT = "/r/batch/cronjobs/tools/report";
 
 /** Bob uses kubectl. Alice and Vera are browser tabs. */
 let bob, alice, vera;
@@ -30,6 +31,21 @@ const host = () =>
 const rolledOut = (namespace, workload) =>
   kubectl("-n", namespace, "rollout", "status", workload, "--timeout=20s");
 const rows = () => kubectl("-n", "orders", "exec", "db-0", "--", "cat", "/data/rows");
+
+const inTools = (...words) => kubectl("-n", "tools", ...words);
+
+/** Replaces the editor's line that contains `old`, and keeps its indentation. */
+async function replaceLine(page, old, text) {
+  await page.locator(".cm-line", { hasText: old }).click();
+  for (const key of ["End", "Shift+Home"]) await page.keyboard.press(key);
+  await page.keyboard.insertText(text);
+}
+
+/** Confirms the open dialog, and waits until the write has succeeded. */
+async function confirm(page, name) {
+  await button(page.getByRole("dialog"), name).click();
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+}
 
 /** Sends a request with a tab's session, bypassing the UI. */
 const send = (page, method, path) =>
@@ -85,6 +101,26 @@ await runSteps({
     await examine(alice, "shell");
     await vera.visit("/r/core/pods/orders/db-0?tab=shell");
     await vera.getByText("You do not have permission to open a shell").waitFor();
+  },
+
+  async "the editor reads numbers as kubectl does"() {
+    await kubectl("apply", "-f", fileURLToPath(new URL("tools.yaml", import.meta.url)));
+    // The editor renders only the lines near the viewport.
+    const viewport = alice.viewportSize();
+    await alice.setViewportSize({ ...viewport, height: 2000 });
+    await alice.visit(`${REPORT}?tab=yaml`);
+    await alice.getByText("Type to edit").waitFor();
+    await replaceLine(alice, "defaultMode", "defaultMode: 0400");
+    // The patch replaces the whole list of containers, including the large integer.
+    await replaceLine(alice, "name: mail", "name: send");
+    await button(alice, "Review changes").click();
+    await alice.getByRole("group", { name: "Diff" }).getByText("defaultMode: 256").waitFor();
+    await confirm(alice, "Save");
+    await alice.setViewportSize(viewport);
+    const stored = await inTools("get", "cronjob/report", "-o", "json");
+    assert.match(stored, /"defaultMode": 256\b/);
+    assert.match(stored, /"name": "send"/);
+    assert.match(stored, /"terminationGracePeriodSeconds": 9007199254740993\b/);
   },
 
   async "a rollout breaks, and the overview shows the change, its author and the pod's logs"() {

@@ -1,6 +1,7 @@
 // The console's HTTP client: credentials, timeouts and typed errors.
 import { signal } from "@preact/signals";
 import { selectedTime, type Query, withQuery } from "../location";
+import { parseExact, stringifyExact } from "./json";
 
 /** Timeout for receiving response headers. */
 const RESPONSE_MS_MAX = 30_000;
@@ -32,7 +33,7 @@ addEventListener("storage", () => (token.value = localStorage.getItem("token") ?
 export interface Options {
   method?: string;
   query?: Query;
-  /** Sent as JSON. */
+  /** A string is sent as it is, and any other value as JSON. */
   body?: unknown;
   headers?: Record<string, string>;
   signal?: AbortSignal;
@@ -49,7 +50,7 @@ export async function request(path: string, options: Options = {}): Promise<Resp
   try {
     response = await fetch(withQuery(path, options.query ?? {}), {
       method: options.method ?? (options.body === undefined ? "GET" : "POST"),
-      body: JSON.stringify(options.body),
+      body: typeof options.body === "string" ? options.body : stringifyExact(options.body),
       signal: options.signal ? AbortSignal.any([options.signal, late.signal]) : late.signal,
       headers: {
         Accept: "application/json",
@@ -78,6 +79,10 @@ export async function request(path: string, options: Options = {}): Promise<Resp
 
 export const json = async <T>(path: string, options?: Options): Promise<T> =>
   (await request(path, options)).json();
+
+/** Like `json`, but a large integer is a `bigint`. Use it for objects that may be written back. */
+export const exactJson = async <T>(path: string, options?: Options): Promise<T> =>
+  parseExact(await (await request(path, options)).text());
 
 /** Returns a Kubernetes API path for a point in time, by default the one selected in the console. */
 export const at = (path: string, when = selectedTime.peek()) =>

@@ -1,6 +1,6 @@
 // Reads and writes objects. Reads use the selected time; writes always apply to the current state.
 import type { Query } from "../location";
-import { at, json } from "./client";
+import { at, exactJson } from "./client";
 import { type Kind, type KubeObject, listPath, objectPath, type Target } from "./kinds";
 import type { Permission } from "./rights";
 
@@ -14,7 +14,7 @@ export interface ObjectList {
 }
 
 export const read = (target: Target, signal?: AbortSignal) =>
-  json<KubeObject>(at(objectPath(target)), { signal });
+  exactJson<KubeObject>(at(objectPath(target)), { signal });
 
 export async function list(
   kind: Kind,
@@ -22,7 +22,7 @@ export async function list(
   query: Query,
   signal?: AbortSignal,
 ): Promise<ObjectList> {
-  const { items, metadata } = await json<{ items?: KubeObject[]; metadata: { continue?: string } }>(
+  const { items, metadata } = await exactJson<{ items?: KubeObject[]; metadata: { continue?: string } }>(
     at(listPath(kind, namespace)),
     {
       query: { limit: LIST_MAX, ...query },
@@ -38,7 +38,7 @@ export async function list(
 
 /** Sends an array body as a JSON patch, and any other body as a merge patch. */
 export const patch = (target: Target, body: unknown, { subresource = "", dryRun = false } = {}) =>
-  json<KubeObject>(objectPath(target) + (subresource && `/${subresource}`), {
+  exactJson<KubeObject>(objectPath(target) + (subresource && `/${subresource}`), {
     method: "PATCH",
     headers: { "Content-Type": `application/${Array.isArray(body) ? "json" : "merge"}-patch+json` },
     query: { fieldManager: "kontiki-console", fieldValidation: "Strict", dryRun: dryRun && "All" },

@@ -1,10 +1,9 @@
 // The review dialog: dry-runs a draft against the latest object and shows the diff before saving.
-import { parse } from "yaml";
 import { ApiError, hasCode, messageOf } from "../api/client";
 import type { KubeObject, Target } from "../api/kinds";
 import { useLoad } from "../api/load";
 import { patch, read } from "../api/objects";
-import { toYaml } from "../api/yaml";
+import { fromYaml, toYaml } from "../api/yaml";
 import { Dialog } from "../ui/dialog";
 import { Diff } from "../ui/diff";
 import { Loading } from "../ui/states";
@@ -20,20 +19,16 @@ export interface Draft {
   text: string;
 }
 
-function changesOf({ base, text }: Draft) {
-  try {
-    const edited: unknown = parse(text);
-    if (!isMap(edited) || !isMap(edited.metadata))
-      throw new Error("The YAML must be an object with metadata.");
-    return mergePatch(parse(toYaml(base)), edited);
-  } catch (error) {
-    throw new ApiError(400, messageOf(error));
-  }
+async function changesOf({ base, text }: Draft) {
+  const [[original], [edited, ...more]] = await Promise.all([fromYaml(toYaml(base)), fromYaml(text)]);
+  if (!isMap(original) || !isMap(edited) || !isMap(edited.metadata) || more.length)
+    throw new ApiError(400, "The YAML must be one object with metadata.");
+  return mergePatch(original, edited);
 }
 
 /** Performs a dry run or, with `reviewed`, a real write that overwrites only what the review showed. */
 async function write(target: Target, draft: Draft, reviewed?: KubeObject) {
-  const changes = changesOf(draft);
+  const changes = await changesOf(draft);
   for (let attempt = 1; ; attempt++) {
     const before = await read(target);
     if (reviewed && conflicts(changes, reviewed, before).length) {
