@@ -1,6 +1,7 @@
 // A browser test of an on-call scenario: Bob breaks things, Alice fixes them, and Vera has read-only access.
 // Started by src/scripts/nightly.rs.
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { fileURLToPath } from "node:url";
 import { definitions, members } from "./clusterset.mjs";
 import { apply, examine, kontiki, kubectl, signIn, runSteps, until, user } from "./harness.mjs";
@@ -39,6 +40,15 @@ async function replaceLine(page, old, text) {
   await page.locator(".cm-line", { hasText: old }).click();
   for (const key of ["End", "Shift+Home"]) await page.keyboard.press(key);
   await page.keyboard.insertText(text);
+}
+
+/** Enters a text on the Create page, and opens its review. */
+async function review(page, text) {
+  await page.visit("/create?ns=tools");
+  await page.getByRole("textbox", { name: "YAML" }).click();
+  await page.keyboard.insertText(text);
+  await button(page, "Review").click();
+  return page.getByRole("dialog");
 }
 
 /** Confirms the open dialog, and waits until the write has succeeded. */
@@ -103,8 +113,36 @@ await runSteps({
     await vera.getByText("You do not have permission to open a shell").waitFor();
   },
 
+  async "objects are created and applied after a dry run"() {
+    const dialog = await review(alice, readFileSync(new URL("tools.yaml", import.meta.url), "utf8"));
+    await dialog.getByText("Create Namespace tools").waitFor();
+    await dialog.getByText("It may need an object above").waitFor();
+    await examine(alice, "create");
+    assert.equal(await kubectl("get", "namespace/tools", "--ignore-not-found"), "");
+    await confirm(alice, "Apply");
+    assert.match(await inTools("get", "cronjob/report", "-o", "json"), /"defaultMode": 288\b/);
+
+    const map = (name, to) => `{apiVersion: v1, kind: ConfigMap, metadata: {${name}}, data: {to: ${to}}}`;
+    const recipient = () => inTools("get", "configmap/mail", "-o", "jsonpath={.data.to}");
+    await review(alice, map("name: mail", "alice"));
+    await confirm(alice, "Apply");
+    await alice.getByRole("heading", { name: "mail", exact: true }).waitFor();
+    await inTools("patch", "configmap/mail", "-p", '{"data": {"to": "bob"}}');
+    await review(alice, map("name: mail", "vera"));
+    await dialog.getByText('conflict with "kubectl-patch"').waitFor();
+    assert.equal(await recipient(), "bob");
+    await confirm(alice, "Overwrite");
+    assert.equal(await recipient(), "vera");
+    await review(alice, map("generateName: mail-", "bob"));
+    await confirm(alice, "Apply");
+    await alice.getByRole("heading", { name: /^mail-\w{5}$/ }).waitFor();
+
+    const denied = await review(vera, map("name: other", "vera"));
+    await denied.getByText("is forbidden").waitFor();
+    assert.ok(await button(denied, "Apply").isDisabled());
+  },
+
   async "the editor reads numbers as kubectl does"() {
-    await kubectl("apply", "-f", fileURLToPath(new URL("tools.yaml", import.meta.url)));
     // The editor renders only the lines near the viewport.
     const viewport = alice.viewportSize();
     await alice.setViewportSize({ ...viewport, height: 2000 });

@@ -98,7 +98,7 @@ interface Discovery {
 }
 
 /** Discovers all watchable resources, each in its most preferred version. */
-export async function discover(signal: AbortSignal): Promise<Kind[]> {
+export async function discover(signal?: AbortSignal): Promise<Kind[]> {
   const headers = { Accept: "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList" };
   const lists = await Promise.all(
     ["/api", "/apis"].map((path) => json<Discovery>(at(path), { headers, signal })),

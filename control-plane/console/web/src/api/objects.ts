@@ -36,14 +36,33 @@ export async function list(
   };
 }
 
+/** Creates an object, which may have a `generateName` instead of a name. */
+export const create = (kind: Kind, namespace: string | undefined, body: unknown, { dryRun = false } = {}) =>
+  exactJson<KubeObject>(listPath(kind, namespace), { query: writeQuery(dryRun), body });
+
+/** Creates or updates an object with server-side apply. `force` takes over the fields of other managers. */
+export const apply = (target: Target, body: unknown, { dryRun = false, force = false } = {}) =>
+  exactJson<KubeObject>(objectPath(target), {
+    method: "PATCH",
+    headers: { "Content-Type": "application/apply-patch+yaml" },
+    query: { ...writeQuery(dryRun), force },
+    body,
+  });
+
 /** Sends an array body as a JSON patch, and any other body as a merge patch. */
 export const patch = (target: Target, body: unknown, { subresource = "", dryRun = false } = {}) =>
   exactJson<KubeObject>(objectPath(target) + (subresource && `/${subresource}`), {
     method: "PATCH",
     headers: { "Content-Type": `application/${Array.isArray(body) ? "json" : "merge"}-patch+json` },
-    query: { fieldManager: "kontiki-console", fieldValidation: "Strict", dryRun: dryRun && "All" },
+    query: writeQuery(dryRun),
     body,
   });
+
+const writeQuery = (dryRun: boolean): Query => ({
+  fieldManager: "kontiki-console",
+  fieldValidation: "Strict",
+  dryRun: dryRun && "All",
+});
 
 export function permissionTo(
   verb: string,

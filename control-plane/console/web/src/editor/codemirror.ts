@@ -1,4 +1,4 @@
-// Configures CodeMirror for editing the YAML of a given kind.
+// Configures CodeMirror for editing YAML, with completion if its kind is known.
 import { autocompletion, type CompletionSource } from "@codemirror/autocomplete";
 import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
 import { yaml } from "@codemirror/lang-yaml";
@@ -50,7 +50,7 @@ const THEME = EditorView.theme({
 });
 
 /** Without `onChange` the text is read-only. Tab is not bound, so that the keyboard can leave the editor. */
-export function extensions(kind: Kind, onChange?: (text: string) => void): Extension {
+export function extensions(kind?: Kind, onChange?: (text: string) => void): Extension {
   return [
     lineNumbers(),
     foldGutter(),
@@ -64,7 +64,7 @@ export function extensions(kind: Kind, onChange?: (text: string) => void): Exten
     EditorView.contentAttributes.of({ "aria-label": "YAML", tabindex: "0" }),
     EditorState.readOnly.of(!onChange),
     keymap.of([...defaultKeymap, ...historyKeymap, ...searchKeymap]),
-    onChange ? autocompletion({ override: [completions(kind)], icons: false }) : [],
+    kind && onChange ? autocompletion({ override: [completions(kind)], icons: false }) : [],
     EditorView.updateListener.of((update) => {
       const isTyped = update.transactions.some((each) => each.docChanged && !each.isUserEvent("follow"));
       if (isTyped) onChange?.(update.state.doc.toString());

@@ -49,9 +49,9 @@ async function write(target: Target, draft: Draft, reviewed?: KubeObject) {
 }
 
 /** Strips the copy of the object that precedes a strict decoding error. */
-const briefly = (message: string) => message.replace(/^.*: strict decoding error: /s, "");
+export const briefly = (message: string) => message.replace(/^.*: strict decoding error: /s, "");
 
-const shown = (object: KubeObject) =>
+export const shown = (object: KubeObject) =>
   toYaml({ ...object, metadata: { ...object.metadata, generation: undefined, resourceVersion: undefined } });
 
 export function Review(props: { target: Target; draft: Draft; onSaved: () => void; onClose: () => void }) {

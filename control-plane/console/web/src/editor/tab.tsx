@@ -1,10 +1,8 @@
 // The YAML tab. It tracks the live object until the first keystroke starts a draft.
-import { EditorState, Transaction } from "@codemirror/state";
-import { EditorView } from "@codemirror/view";
 import { signal } from "@preact/signals";
-import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
 import { token } from "../api/client";
-import type { Kind, KubeObject } from "../api/kinds";
+import type { KubeObject } from "../api/kinds";
 import { permissionTo } from "../api/objects";
 import { useCanI } from "../api/rights";
 import { toYaml } from "../api/yaml";
@@ -12,8 +10,8 @@ import { selectedTime } from "../location";
 import { is } from "../object/references";
 import type { TabProps } from "../pages";
 import { Empty } from "../ui/states";
-import { extensions } from "./codemirror";
 import { type Draft, Review } from "./review";
+import { Editor } from "./view";
 
 /** Drafts by object UID. They survive navigation and are cleared when the session changes. */
 const drafts = signal<Record<string, Draft | undefined>>({});
@@ -66,33 +64,4 @@ export function YamlTab({ target, object }: TabProps) {
       )}
     </div>
   );
-}
-
-function Editor({ kind, text, onChange }: { kind: Kind; text: string; onChange?: (text: string) => void }) {
-  const parent = useRef<HTMLDivElement>(null);
-  const view = useRef<EditorView>(undefined);
-  const newest = useRef(onChange);
-  newest.current = onChange;
-
-  useLayoutEffect(() => {
-    const state = EditorState.create({
-      doc: text,
-      extensions: extensions(kind, onChange && ((text) => newest.current?.(text))),
-    });
-    view.current = new EditorView({ state, parent: parent.current! });
-    return () => view.current?.destroy();
-  }, [!onChange]);
-
-  useLayoutEffect(() => {
-    const shown = view.current?.state;
-    if (!shown || shown.doc.toString() === text) return;
-    view.current?.dispatch({
-      changes: { from: 0, to: shown.doc.length, insert: text },
-      selection: { anchor: Math.min(shown.selection.main.head, text.length) },
-      userEvent: "follow",
-      annotations: Transaction.addToHistory.of(false),
-    });
-  }, [text]);
-
-  return <div ref={parent} class="flush" />;
 }

@@ -54,6 +54,12 @@ export const PAGES: Page[] = [
   { path: "/history", title: "History", icon: "clock", View: HistoryPage },
   { path: "/logs", title: "Logs", icon: "lines", View: lazy(async () => (await import("./logs")).LogsPage) },
   {
+    path: "/create",
+    title: "Create",
+    icon: "plus",
+    View: lazy(async () => (await import("../editor/create")).CreatePage),
+  },
+  {
     path: "/clusters",
     title: "Clusters",
     icon: "globe",
