@@ -161,6 +161,17 @@ await runSteps({
     assert.match(stored, /"terminationGracePeriodSeconds": 9007199254740993\b/);
   },
 
+  async "the pod table shows CPU and memory"() {
+    // A field selector makes the table request each pod's usage, as in a large cluster.
+    for (const query of ["ns=orders", "fields=metadata.name=db-0"]) {
+      await vera.visit(`/r/core/pods?${query}`);
+      await vera.getByRole("row", { name: /^db-0 .* \d+m [\d.]+ [KM]iB$/ }).waitFor();
+    }
+    await vera.visit(`/r/core/pods?ns=orders&at=${new Date().toISOString()}`);
+    await vera.getByRole("link", { name: "db-0" }).waitFor();
+    assert.equal(await vera.getByRole("columnheader", { name: "CPU" }).count(), 0);
+  },
+
   async "a rollout breaks, and the overview shows the change, its author and the pod's logs"() {
     await alice.visit("/");
     await bob.kubectl("-n", "shop", "set", "env", "deployment/web", "DATABASE_HOST=db.oders");

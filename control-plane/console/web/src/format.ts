@@ -27,6 +27,24 @@ export function bytes(amount: number): string {
   return `${scaled.toFixed(power && scaled < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
 }
 
+/** The suffixes of Kubernetes quantities. */
+const SCALES: Record<string, number> = {
+  n: 1e-9,
+  u: 1e-6,
+  m: 1e-3,
+  k: 1e3,
+  M: 1e6,
+  G: 1e9,
+  T: 1e12,
+  Ki: 2 ** 10,
+  Mi: 2 ** 20,
+  Gi: 2 ** 30,
+  Ti: 2 ** 40,
+};
+
+/** Parses a Kubernetes quantity, such as `250m` or `2Ki`. */
+export const quantity = (text: string) => parseFloat(text) * (SCALES[text.replace(/^[\d.]+/, "")] ?? 1);
+
 /** `1 pod`, `1,200 pods`. */
 export const count = (amount: number, one: string, many = `${one}s`) =>
   `${amount.toLocaleString()} ${amount === 1 ? one : many}`;

@@ -4,7 +4,7 @@ import { test } from "node:test";
 import type { KubeObject } from "../src/api/kinds";
 import { conflicts, mergePatch } from "../src/editor/merge";
 import { keysAbove, schemaAt } from "../src/editor/schema";
-import { duration } from "../src/format";
+import { duration, quantity } from "../src/format";
 import { health } from "../src/object/health";
 import { references, selectorOf } from "../src/object/references";
 
@@ -90,6 +90,11 @@ test("a selector is formatted in query syntax", () => {
   ];
   const spec = { selector: { matchLabels: { a: "1" }, matchExpressions } };
   equal(selectorOf(object("apps/v1", "Deployment", { spec })), "a=1,b notin (1,2),!c");
+});
+
+test("a quantity is scaled by its suffix", () => {
+  deepEqual(["0", "250m", "2Ki", "1.5M", "1e3"].map(quantity), [0, 0.25, 2048, 1_500_000, 1000]);
+  equal(Math.round(quantity("12345678n") * 1000), 12);
 });
 
 test("a duration has a second unit only while the first is small", () => {

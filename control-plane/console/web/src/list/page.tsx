@@ -11,6 +11,7 @@ import { Heading } from "../ui/parts";
 import { Await, Empty } from "../ui/states";
 import { type Column, Table } from "../ui/table";
 import { columnsOf } from "./columns";
+import { useUsageColumns } from "./usage";
 
 const PAGE_ROWS = 100;
 /** Debounce delay before filter input updates the URL and triggers a request. */
@@ -27,12 +28,13 @@ export function ListPage({ kind }: { kind: Kind }) {
     offset: param("offset"),
     limit: PAGE_ROWS,
   };
-  const table = useLoad((signal) => readTable(kind, query, signal), [query], {
+  const table = useLoad(async (signal) => ({ ...(await readTable(kind, query, signal)), query }), [query], {
     everyMs: LIVE_MS,
     keep: true,
     isPartial: (page) => page.pending > 0,
   });
   const page = table.value;
+  const usage = useUsageColumns(kind, page);
 
   const isWide = param("wide") !== "";
   function sortable(column: Column<Row>): Column<Row> {
@@ -74,7 +76,9 @@ export function ListPage({ kind }: { kind: Kind }) {
                 columns={columnsOf(kind, page, {
                   isWide,
                   withNamespace: kind.namespaced && !query.namespace,
-                }).map(sortable)}
+                })
+                  .map(sortable)
+                  .concat(usage)}
                 rows={page.rows}
                 rowKey={(row) => row.uid}
               />
