@@ -172,6 +172,23 @@ await runSteps({
     assert.equal(await vera.getByRole("columnheader", { name: "CPU" }).count(), 0);
   },
 
+  async "a CronJob is suspended, run and resumed"() {
+    const suspended = () => inTools("get", "cronjob/report", "-o", "jsonpath={.spec.suspend}");
+    await alice.visit(REPORT);
+    await button(alice, "Suspend").click();
+    await confirm(alice, "Suspend");
+    assert.equal(await suspended(), "true");
+    await button(alice, "Run now").click();
+    await examine(alice, "run-now");
+    await confirm(alice, "Run");
+    await inTools("wait", "jobs", "--all", "--for=condition=Complete", "--timeout=20s");
+    const owners = "jsonpath={.items[*].metadata.ownerReferences[*].name}";
+    assert.equal(await inTools("get", "jobs", "-o", owners), "report");
+    await button(alice, "Resume").click();
+    await confirm(alice, "Resume");
+    assert.equal(await suspended(), "false");
+  },
+
   async "a rollout breaks, and the overview shows the change, its author and the pod's logs"() {
     await alice.visit("/");
     await bob.kubectl("-n", "shop", "set", "env", "deployment/web", "DATABASE_HOST=db.oders");

@@ -2,11 +2,12 @@
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { json } from "../api/client";
-import { type KubeObject, objectPath, type Target } from "../api/kinds";
+import { findKind, type KubeObject, objectHref, objectPath, type Target } from "../api/kinds";
 import { useLoad } from "../api/load";
-import { patch, permissionTo } from "../api/objects";
+import { create, patch, permissionTo } from "../api/objects";
 import { type Permission, useCanI } from "../api/rights";
 import { count } from "../format";
+import { go } from "../location";
 import { Dialog } from "../ui/dialog";
 import { Await, lazy } from "../ui/states";
 import { toast } from "../ui/toast";
@@ -46,6 +47,24 @@ const ACTIONS: Action[] = [
     applies: rolls,
     permissions: toPatch,
     Prompt: lazy(async () => (await import("./rollback")).RollBack),
+  },
+  {
+    name: "Run now",
+    applies: ({ object }) => is(object, "CronJob"),
+    permissions: ({ namespace }) => [{ verb: "create", group: "batch", resource: "jobs", namespace }],
+    Prompt: RunNow,
+  },
+  {
+    name: "Suspend",
+    applies: ({ object }) => is(object, "CronJob") && !object.spec.suspend,
+    permissions: toPatch,
+    Prompt: Suspend,
+  },
+  {
+    name: "Resume",
+    applies: ({ object }) => is(object, "CronJob") && object.spec.suspend,
+    permissions: toPatch,
+    Prompt: Suspend,
   },
   {
     name: "Cordon",
@@ -141,6 +160,53 @@ function Restart({ target, onClose }: ActionProps) {
   return (
     <Dialog title={`Restart ${target.name}?`} confirm="Restart" onConfirm={confirm} onClose={onClose}>
       <p>All pods will be replaced according to the update strategy.</p>
+    </Dialog>
+  );
+}
+
+/** Creates a Job as `kubectl create job --from` does. */
+function RunNow({ target: { namespace, name }, object, onClose }: ActionProps) {
+  async function confirm() {
+    const { apiVersion, kind, metadata } = object;
+    const template = object.spec.jobTemplate;
+    // Logs and charts find the Jobs of a CronJob by a suffix of eight digits, which is the scheduled minute.
+    // No scheduled minute starts with 9.
+    const suffix = 90_000_000 + (Math.floor(Date.now() / 1000) % 10_000_000);
+    const job = { kind: findKind("batch", "Job")!, namespace, name: `${name}-${suffix}` };
+    await create(job.kind, namespace, {
+      apiVersion: "batch/v1",
+      kind: "Job",
+      metadata: {
+        name: job.name,
+        labels: template.metadata?.labels,
+        annotations: { "cronjob.kubernetes.io/instantiate": "manual", ...template.metadata?.annotations },
+        ownerReferences: [{ apiVersion, kind, name, uid: metadata.uid, controller: true }],
+      },
+      spec: template.spec,
+    });
+    toast(`Created Job ${job.name}.`, "good", { label: "View", run: () => go(objectHref(job)) });
+  }
+  return (
+    <Dialog title={`Run ${name} now?`} confirm="Run" onConfirm={confirm} onClose={onClose}>
+      <p>A Job will be created, even if the CronJob is suspended or another of its Jobs is running.</p>
+    </Dialog>
+  );
+}
+
+function Suspend({ target, object, onClose }: ActionProps) {
+  const suspend = !object.spec.suspend;
+  const verb = suspend ? "Suspend" : "Resume";
+  async function confirm() {
+    await patch(target, { spec: { suspend } });
+    toast(`${suspend ? "Suspended" : "Resumed"} ${target.name}.`);
+  }
+  return (
+    <Dialog title={`${verb} ${target.name}?`} confirm={verb} onConfirm={confirm} onClose={onClose}>
+      <p>
+        {suspend
+          ? "No new Jobs will be scheduled. Running Jobs are not affected."
+          : "Jobs will be scheduled again. The last missed run may start immediately."}
+      </p>
     </Dialog>
   );
 }
