@@ -189,6 +189,20 @@ await runSteps({
     assert.equal(await suspended(), "false");
   },
 
+  async "logs name their container, and are filtered by it and downloaded"() {
+    await vera.visit(`${REPORT}?tab=logs`);
+    const line = (hasText) => vera.getByRole("log").locator("div", { hasText });
+    await line(/report-\S+\/count.*counted 3 orders/).waitFor();
+    await line(/report-\S+\/send.*mailed the report/).waitFor();
+    await vera.getByRole("combobox", { name: "Container" }).selectOption("send");
+    await line("counted").waitFor({ state: "detached" });
+    await line("mailed the report").waitFor();
+    const [download] = await Promise.all([vera.waitForEvent("download"), button(vera, "Download").click()]);
+    assert.equal(download.suggestedFilename(), "report.log");
+    const saved = readFileSync(await download.path(), "utf8");
+    assert.match(saved, /^\S+Z tools\/report-\S+\/send mailed the report\n$/);
+  },
+
   async "a rollout breaks, and the overview shows the change, its author and the pod's logs"() {
     await alice.visit("/");
     await bob.kubectl("-n", "shop", "set", "env", "deployment/web", "DATABASE_HOST=db.oders");

@@ -3,11 +3,13 @@ import type { VNode } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { ApiError, messageOf } from "../api/client";
 import { pause } from "../api/load";
-import { type Item, type Line, plain, search } from "../api/logs";
+import { collect, type Item, type Line, plain, search } from "../api/logs";
 import { count } from "../format";
 import { selectedTime, namespace, param, type Query, setParams } from "../location";
+import { podOf } from "../object/references";
 import { Badge, Heading } from "../ui/parts";
 import { Empty, Failure, Loading } from "../ui/states";
+import { toast } from "../ui/toast";
 import type { TabProps } from ".";
 import "./logs.css";
 
@@ -18,6 +20,8 @@ const LINE_CHARS_MAX = 4_000;
 /** Minimum interval between renders. */
 const DRAW_MS = 150;
 const RECONNECT_MS = 2_000;
+/** How long the browser has to start saving a file before its memory is freed. */
+const SAVE_MS = 60_000;
 const RANGES: [string, number][] = [
   ["Last 15 minutes", 900],
   ["Last hour", 3_600],
@@ -37,13 +41,19 @@ const TIME = new Intl.DateTimeFormat(undefined, {
 export const LogsPage = () => (
   <>
     <Heading title={namespace.value ? `Logs in ${namespace.value}` : "Logs"} />
-    <Logs of={{ namespace: namespace.value }} />
+    <Logs of={{ namespace: namespace.value }} name={namespace.value || "cluster"} containers={[]} />
   </>
 );
 
-export function LogsTab({ target: { kind, namespace, name } }: TabProps) {
+export function LogsTab({ target: { kind, namespace, name }, object }: TabProps) {
+  const spec = object && podOf(object)?.spec;
+  const containers = ["initContainers", "containers", "ephemeralContainers"].flatMap(
+    (list) => spec?.[list] ?? [],
+  );
   return (
     <Logs
+      name={name}
+      containers={containers.map((container) => container.name)}
       of={
         kind.kind === "Pod"
           ? { namespace, pod: name }
@@ -53,10 +63,13 @@ export function LogsTab({ target: { kind, namespace, name } }: TabProps) {
   );
 }
 
-function Logs({ of }: { of: Query }) {
-  const [grep, seconds] = [param("grep"), Number(param("range") || 3_600)];
+/** `name` names the downloaded file. The filter offers `containers` and those that appear in the lines. */
+function Logs({ of, name, containers }: { of: Query; name: string; containers: string[] }) {
+  const [grep, container, seconds] = [param("grep"), param("container"), Number(param("range") || 3_600)];
   const follow = !selectedTime.value && param("follow") !== "off";
-  const log = useLog({ ...of, grep: grep && `(?i)${grep}`, until: selectedTime.value, follow }, seconds);
+  const query = { ...of, container, grep: grep && `(?i)${grep}`, until: selectedTime.value };
+  const log = useLog({ ...query, follow }, seconds);
+  const offered = new Set([...containers, ...log.lines.map((line) => line.container), container]);
   function submit(event: SubmitEvent) {
     event.preventDefault();
     setParams({ grep: String(new FormData(event.currentTarget as HTMLFormElement).get("grep")) });
@@ -74,6 +87,14 @@ function Logs({ of }: { of: Query }) {
           defaultValue={grep}
         />
         <select
+          aria-label="Container"
+          value={container}
+          onChange={(event) => setParams({ container: event.currentTarget.value })}
+        >
+          <option value="">All containers</option>
+          {[...offered].sort().map((each) => each && <option key={each}>{each}</option>)}
+        </select>
+        <select
           aria-label="Time range"
           value={seconds}
           onChange={(event) => setParams({ range: event.currentTarget.value })}
@@ -88,6 +109,7 @@ function Logs({ of }: { of: Query }) {
             Follow
           </label>
         )}
+        <Download name={`${name}.log`} query={{ ...query, since: sinceOf(query, seconds) }} />
       </form>
       {Object.entries(log.unanswered)
         .slice(0, 5)
@@ -106,6 +128,29 @@ function Logs({ of }: { of: Query }) {
         <Loading />
       )}
     </>
+  );
+}
+
+/** Saves all matching lines, including those beyond the display limits. */
+function Download({ name, query }: { name: string; query: Query }) {
+  const [busy, setBusy] = useState(false);
+  async function save() {
+    setBusy(true);
+    try {
+      const { file, gaps } = await collect(query);
+      const href = URL.createObjectURL(file);
+      Object.assign(document.createElement("a"), { href, download: name }).click();
+      setTimeout(() => URL.revokeObjectURL(href), SAVE_MS);
+      for (const gap of gaps) toast(gap, "bad");
+    } catch (error) {
+      toast(messageOf(error), "bad");
+    }
+    setBusy(false);
+  }
+  return (
+    <button type="button" disabled={busy} aria-busy={busy} onClick={save}>
+      Download
+    </button>
   );
 }
 
@@ -154,9 +199,10 @@ function draw(line: Line, showsNamespace: boolean) {
       <time class="muted" dateTime={line.time}>
         {TIME.format(new Date(line.time))}
       </time>
-      <span class={`toned ${tone}`} title={`Container ${line.container}`}>
+      <span class={`toned ${tone}`}>
         {showsNamespace && `${line.namespace}/`}
         {line.pod}
+        <span class="muted">/{line.container}</span>
         {line.deleted && <span class="muted"> (deleted)</span>}
       </span>
       <span class="text">{line.text}</span>
@@ -189,8 +235,7 @@ function useLog(query: Query, seconds: number): Log {
     show(EMPTY);
     void (async () => {
       while (!signal.aborted) {
-        const end = query.until ? Date.parse(String(query.until)) : undefined;
-        const since = seconds > 0 && (end ? new Date(end - seconds * 1000).toISOString() : `${seconds}s`);
+        const since = sinceOf(query, seconds);
         let log = EMPTY;
         try {
           for await (const items of search({ ...query, since, tail: LINES_MAX }, signal)) {
@@ -208,6 +253,12 @@ function useLog(query: Query, seconds: number): Log {
     return () => (controller.abort(), clearInterval(timer));
   }, [JSON.stringify([query, seconds])]);
   return shown;
+}
+
+/** Returns the start of a range of `seconds`, or false for all retained logs. */
+function sinceOf({ until }: Query, seconds: number) {
+  const end = until ? Date.parse(String(until)) : undefined;
+  return seconds > 0 && (end ? new Date(end - seconds * 1000).toISOString() : `${seconds}s`);
 }
 
 function extend(before: Log, items: Item[]): Log {
