@@ -203,6 +203,35 @@ await runSteps({
     assert.match(saved, /^\S+Z tools\/report-\S+\/send mailed the report\n$/);
   },
 
+  async "a shell survives changing tabs and pages, but not signing out"() {
+    const tab = (name) => alice.getByRole("navigation", { name: "Object tabs" }).getByRole("link", { name });
+    const screen = alice.locator(".xterm-rows");
+    await alice.visit("/r/core/pods/orders/db-0?tab=shell");
+    await button(alice, "Open a shell").click();
+    await screen.getByText("#").waitFor();
+    await alice.keyboard.type("kept=41; echo first$kept\n");
+    await screen.getByText("first41").waitFor();
+    await tab("Summary").click();
+    await alice.getByRole("link", { name: "Overview" }).click();
+    await alice.getByRole("heading", { name: "Problems" }).waitFor();
+    await alice.goBack();
+    await tab("Shell").click();
+    await screen.getByText("first41").waitFor();
+    await alice.locator(".xterm-screen").click();
+    await alice.keyboard.type("echo second$kept\n");
+    await screen.getByText("second41").waitFor();
+    await button(alice, "Close").click();
+    await screen.waitFor({ state: "detached" });
+
+    await button(alice, "Open a shell").click();
+    await screen.getByText("#").waitFor();
+    await button(alice, "Sign out").click();
+    await alice.getByText("kontiki console").first().waitFor();
+    // A new fragment signs in without a reload, which would also close the shell.
+    await alice.evaluate((hash) => (location.hash = hash), new URL(await alice.link()).hash);
+    await button(alice, "Open a shell").waitFor();
+  },
+
   async "a rollout breaks, and the overview shows the change, its author and the pod's logs"() {
     await alice.visit("/");
     await bob.kubectl("-n", "shop", "set", "env", "deployment/web", "DATABASE_HOST=db.oders");

@@ -1,24 +1,18 @@
-// A container terminal over the `exec` WebSocket.
-import { FitAddon } from "@xterm/addon-fit";
-import { Terminal } from "@xterm/xterm";
+// The Shell tab of a pod.
 import "@xterm/xterm/css/xterm.css";
-import { useEffect, useRef, useState } from "preact/hooks";
-import { socket } from "../api/client";
+import { useLayoutEffect, useRef } from "preact/hooks";
 import { objectPath } from "../api/kinds";
 import { useLoad } from "../api/load";
 import { canI } from "../api/rights";
 import { selectedTime, param, setParams } from "../location";
 import { Await, Empty } from "../ui/states";
 import type { TabProps } from ".";
+import { closeShell, openShell, type Shell, shells } from "./terminals";
 import "./shell.css";
 
-/** Channel IDs, sent as the first byte of each message. */
-const Channel = { stdin: 0, stdout: 1, stderr: 2, status: 3, resize: 4 };
 const COMMAND = ["sh", "-c", "export TERM=xterm-256color; command -v bash >/dev/null && exec bash; exec sh"];
 
 export function ShellTab({ target, object }: TabProps) {
-  // The user must start each session, so that opening a link never runs a command in a container.
-  const [session, setSession] = useState(0);
   const permission = {
     verb: "create",
     resource: "pods",
@@ -31,7 +25,11 @@ export function ShellTab({ target, object }: TabProps) {
     (list) => object?.status?.[list] ?? [],
   );
   const running: string[] = statuses.filter((status) => status.state?.running).map((status) => status.name);
-  const container = running.find((name) => name === param("container")) ?? running[0];
+  const uid = object?.metadata.uid ?? "";
+  const own = shells.value.filter((shell) => shell.uid === uid);
+  const wanted = param("container") || own.at(-1)?.container;
+  const container = running.find((name) => name === wanted) ?? running[0];
+  const shell = own.find((each) => each.container === container);
   if (selectedTime.value) return <Empty icon="clock" title="The shell is available only in the live view" />;
   if (!allowed.value)
     return (
@@ -42,78 +40,61 @@ export function ShellTab({ target, object }: TabProps) {
   if (!container) return <Empty title="This pod has no running containers" />;
   const query = new URLSearchParams({ container, stdin: "true", stdout: "true", tty: "true" });
   COMMAND.forEach((word) => query.append("command", word));
+  // The user must start each shell, so that opening a link never runs a command in a container.
+  const start = () => {
+    if (shell) closeShell(shell);
+    openShell(uid, container, `${objectPath(target)}/exec?${query}`);
+  };
   return (
     <>
       <div class="row">
         <select
           aria-label="Container"
           value={container}
-          onChange={(event) => (setSession(0), setParams({ container: event.currentTarget.value }))}
+          onChange={(event) => setParams({ container: event.currentTarget.value })}
         >
           {running.map((name) => (
             <option>{name}</option>
           ))}
         </select>
-        <button class={session ? undefined : "primary"} onClick={() => setSession(session + 1)}>
-          {session ? "Open a new shell" : "Open a shell"}
+        <button class={shell ? undefined : "primary"} onClick={start}>
+          {shell ? "Open a new shell" : "Open a shell"}
         </button>
-        {session > 0 && (
+        {shell && <button onClick={() => closeShell(shell)}>Close</button>}
+        {shell && (
           <span class="muted">
             <kbd>Shift</kbd> <kbd>Tab</kbd> leaves the terminal.
           </span>
         )}
       </div>
-      {session > 0 && <Session key={session} path={`${objectPath(target)}/exec?${query}`} />}
+      {shell && <Screen shell={shell} />}
     </>
   );
 }
 
-function Session({ path }: { path: string }) {
+function Screen({ shell: { terminal, fit, end } }: { shell: Shell }) {
   const box = useRef<HTMLDivElement>(null);
-  const [end, setEnd] = useState("");
-  useEffect(() => {
+  useLayoutEffect(() => {
     const element = box.current!;
-    const { fontFamily, color: foreground, backgroundColor: background } = getComputedStyle(element);
-    const terminal = new Terminal({
-      fontFamily,
-      fontSize: 13,
-      theme: { foreground, background },
-    });
-    const fit = new FitAddon();
-    terminal.loadAddon(fit);
-    terminal.open(element);
-    terminal.attachCustomKeyEventHandler((event) => !(event.key === "Tab" && event.shiftKey));
-    const connection = socket(path, ["v5.channel.k8s.io"]);
-    const send = (channel: number, text: string) =>
-      connection.readyState === WebSocket.OPEN &&
-      connection.send(new TextEncoder().encode(String.fromCharCode(channel) + text));
-    const sendSize = () =>
-      send(Channel.resize, JSON.stringify({ Width: terminal.cols, Height: terminal.rows }));
-    let outcome = "The connection was refused or lost.";
-    connection.onopen = () => (sendSize(), terminal.focus());
-    connection.onclose = () => setEnd(outcome);
-    connection.onmessage = ({ data }) => {
-      const [channel, payload] = [new Uint8Array(data)[0], new Uint8Array(data).subarray(1)];
-      if (channel === Channel.stdout || channel === Channel.stderr) terminal.write(payload);
-      if (channel === Channel.status && payload.length)
-        outcome = JSON.parse(new TextDecoder().decode(payload)).message ?? "The shell has exited.";
-    };
-    terminal.onData((text) => send(Channel.stdin, text));
-    terminal.onResize(sendSize);
+    if (terminal.element) {
+      element.append(terminal.element);
+    } else {
+      const { fontFamily, color: foreground, backgroundColor: background } = getComputedStyle(element);
+      terminal.options = { fontFamily, theme: { foreground, background } };
+      terminal.open(element);
+    }
     const observer = new ResizeObserver(() => fit.fit());
     observer.observe(element);
     return () => {
       observer.disconnect();
-      connection.onclose = connection.onmessage = null;
-      connection.close();
-      terminal.dispose();
+      terminal.element?.remove();
     };
-  }, []);
+  }, [terminal]);
   return (
     <>
-      {end && (
+      {end.value && (
         <p class="notice" role="status">
-          {end}
+          {end.value}
         </p>
       )}
       <div class="shell">
