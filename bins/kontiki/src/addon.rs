@@ -48,7 +48,8 @@ struct Enable {
     /// Name of the add-on
     name: Name,
     /// Container image
-    #[arg(long, value_name = "IMAGE", default_value = "prom/prometheus:v3.5.0")]
+    // The alias keeps scripts that were written for version 0.1 working.
+    #[arg(long, alias = "image", value_name = "IMAGE", default_value = "prom/prometheus:v3.5.0")]
     container_image: String,
     /// Additional rules: a Prometheus rule file or one PrometheusRule; may be repeated
     #[arg(long, value_name = "FILE")]

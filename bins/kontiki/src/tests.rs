@@ -131,6 +131,7 @@ fn the_commands_that_other_versions_run_are_accepted() {
         "store --data-dir a",
         "leave --server a",
         "release sign a --key-file b",
+        "addon enable prometheus --image a",
     ] {
         let words = std::iter::once("kontiki").chain(line.split(' '));
         assert!(Cli::command().try_get_matches_from(words).is_ok(), "{line}");
