@@ -106,13 +106,15 @@ pub(super) async fn start(context: Context, member: Member) {
     context.controller_with_queue("work", queue).run(controller);
 }
 
-/// Turns all placed objects into ordinary local objects, so that no future hub prunes them.
+/// Turns all placed objects into ordinary local objects, so that no future hub prunes them unless a Placement
+/// of the same name has adopted them.
 pub(super) async fn release_all(api: &Access) -> Result<(), Error> {
     let discovery = api.discover().await?;
     for namespace in api.list::<Value>(&kinds::namespaces(), "", "").await? {
         let (name, resources) = (meta::name(&namespace), inventory(&namespace));
         for (resource, object) in list_placed(api, &discovery, name, &resources).await?.into_values() {
-            let patch = json!({"metadata": {"labels": {PLACED: null}, "annotations": {HOLDERS: null}}});
+            let former = holders::released(holders::current_annotation(&object));
+            let patch = json!({"metadata": {"labels": {PLACED: null}, "annotations": {HOLDERS: former}}});
             api.patch(&Target::new(resource, name, meta::name(&object)), PatchType::Merge, &patch).await?;
         }
         set_inventory(api, &namespace, &BTreeSet::new()).await?;
@@ -264,13 +266,13 @@ impl Controller {
         let mut object = manifest::sanitized(&manifest.object);
         object["metadata"]["labels"][PLACED] = json!("true");
         let found = self.api.find::<Value>(&target).await.map_err(|error| chain(&error))?;
+        let recorded = found.as_ref().map_or("", holders::current_annotation);
         if let Some(found) = &found {
-            if !is_placed(found) {
+            if !is_placed(found) && !orders.adopts(&manifest.id(), recorded) {
                 return Err(format!("{} exists and was not created by a Placement", manifest.id()));
             }
             object["metadata"]["uid"] = json!(meta::uid(found));
         }
-        let recorded = found.as_ref().map_or("", holders::current_annotation);
         object["metadata"]["annotations"][HOLDERS] = json!(orders.holders(&manifest.id(), recorded));
         // Do not force on creation, because another client may have created the object since the lookup.
         let written = self.api.patch(&target, PatchType::Apply { force: found.is_some() }, &object).await;
@@ -438,6 +440,14 @@ mod tests {
         let namespace =
             json!({"name": "shop", "annotations": {INVENTORY: "configmaps,persistentvolumeclaims"}});
         create(&api, kinds::namespaces(), "", namespace).await;
+        for name in emptied {
+            create(&hub, kinds::works(), "clusterset-b", json!({"name": kinds::work_name("shop", name)}))
+                .await;
+        }
+        let works: Vec<Work> = hub.list(&kinds::works(), "clusterset-b", "").await.unwrap();
+        let holder = |name: &str| {
+            works.iter().find(|work| work.placement().1 == name).map_or(name.to_owned(), holders::holder)
+        };
         let (label, manager) = (json!({PLACED: "true"}), json!([{"manager": MANAGER}]));
         for (resource, mut metadata) in [
             ("configmaps", json!({"name": "copied", "labels": label})),
@@ -446,16 +456,13 @@ mod tests {
             ("configmaps", json!({"name": "shared", "labels": label, "managedFields": manager})),
             ("persistentvolumeclaims", json!({"name": "claim", "labels": label, "managedFields": manager})),
         ] {
-            metadata["annotations"] =
-                json!({HOLDERS: if metadata["name"] == "shared" { "db,web" } else { "web" }});
+            let other =
+                if metadata["name"] == "shared" { format!("{},", holder("db")) } else { String::new() };
+            metadata["annotations"] = json!({HOLDERS: format!("{other}{}", holder("web"))});
             create(&api, core(resource), "shop", metadata).await;
         }
         if is_member {
             create(&hub, resource_of::<ClusterProfile>(), names::NAMESPACE, json!({"name": "b"})).await;
-        }
-        for name in emptied {
-            create(&hub, kinds::works(), "clusterset-b", json!({"name": kinds::work_name("shop", name)}))
-                .await;
         }
         // Simulate an unreachable hub by making list requests for Works fail.
         remote.fail_conversion(&kinds::works(), !is_in_reach);

@@ -17,8 +17,8 @@
 //! 5. The hub's only state is the Placement's status, which it writes before acting on it.
 //! 6. A member modifies and deletes only objects that it created, and never deletes a claim or a namespace. A
 //!    StatefulSet's own policy may delete its claims.
-//! 7. A missing Work has no effect. The hub empties a Work, and deletes it after the member has removed the
-//!    objects.
+//! 7. A missing Work has no effect, and a Work removes only objects that it has listed. The hub empties a
+//!    Work, and deletes it after the member has removed the objects.
 //! 8. A workload with claims is never sent to a member. Its existing copies and replica counts do not change,
 //!    and copies that have claims remain until the workload is deleted on the hub.
 //! 9. Members keep a deleted workload as long as the hub has its dependents.

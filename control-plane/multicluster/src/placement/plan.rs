@@ -124,21 +124,9 @@ impl Observed<'_> {
                     || (frozen.contains_key(&copy.id()) && manifest::has_claims(&copy.object))
             };
             if is_selected || has_share || cluster.manifests().iter().any(must_keep) {
-                let before = problems.len();
                 let mut work = self.build_work(cluster, &plan.deployments, &frozen, &mut problems);
                 work.failed_over = state.is_some_and(shares::is_replaced);
-                // If a Work was deleted, its previous manifests are unknown, so recreate it only if it can be
-                // rendered completely.
-                let Sources { unread, deselected, is_unauthorized, .. } = self.sources;
-                let is_whole = problems.len() == before
-                    && unread.is_empty()
-                    && deselected.is_empty()
-                    && frozen.is_empty()
-                    && !is_unauthorized;
-                let is_new = self.placement.status.clusters.iter().all(|one| one.name != cluster.name);
-                if cluster.work.is_some() || is_whole || (is_new && is_selected) {
-                    plan.works.insert(cluster.name.clone(), work);
-                }
+                plan.works.insert(cluster.name.clone(), work);
             }
         }
         for source in deployments() {
@@ -241,9 +229,8 @@ impl Observed<'_> {
         let mut members = shares.keys().filter(|name| *name != self.hub).peekable();
         members.peek()?;
         let may_have_data = members.any(|name| {
-            let cluster = self.clusters.iter().find(|one| one.name == *name && one.work.is_some());
-            cluster
-                .is_none_or(|one| one.copy_of(source).is_some_and(|copy| manifest::has_claims(&copy.object)))
+            let cluster = self.clusters.iter().find(|one| one.name == *name);
+            cluster.and_then(|one| one.copy_of(source)).is_none_or(|copy| manifest::has_claims(&copy.object))
         });
         // If the claims were added later, only the hub has data, so the replicas can return there on request.
         if !may_have_data && (self.is_deleted() || self.sources.deselected.contains(name)) {
@@ -562,23 +549,6 @@ mod tests {
     }
 
     #[test]
-    fn deleted_work_is_recreated_only_if_complete() {
-        let is_written = |status: Value, sources: &Sources| {
-            let placement = json!({"metadata": {}, "spec": {}, "status": status});
-            let placement = &serde_json::from_value(placement).unwrap();
-            let clusters = &[Cluster { name: "b".to_owned(), labels: None, is_healthy: true, work: None }];
-            let plan = Observed { placement, hub: "a", clusters, sources, now: Timestamp::UNIX_EPOCH }.plan();
-            plan.works.contains_key("b")
-        };
-        let known = json!({"clusters": [{"name": "b", "state": "Healthy"}]});
-        let mut unread = sources();
-        unread.unread.extend(unread.objects.pop().map(|one| one.of));
-        assert!(is_written(known.clone(), &sources()));
-        assert!(!is_written(known, &unread));
-        assert!(is_written(json!({}), &unread));
-    }
-
-    #[test]
     fn a_volume_that_an_override_adds_prevents_fail_over() {
         let template = json!({"spec": {"volumes": [{"hostPath": {}}]}});
         let patch = json!([{"op": "add", "path": "/spec/template", "value": template}]);
@@ -664,14 +634,16 @@ mod tests {
         let mut sources =
             Sources { objects: vec![source(deployments, claims.clone())], ..Sources::default() };
         sources.objects[0].object["metadata"]["annotations"] = json!({PLACED_BY: "web", LOCAL_REPLICAS: "0"});
-        for (cluster, mut changes) in
-            [("b", plain.clone()), ("b", deleted.clone()), ("gone", deleted.clone())]
-        {
+        for (cluster, mut changes, work) in [
+            ("b", plain.clone(), "absent"),
+            ("b", deleted.clone(), "absent"),
+            ("gone", deleted.clone(), "no Work"),
+        ] {
             changes["status"] = json!({"clusters": [{"name": "b", "state": "Healthy"}],
                 "workloads": [{"name": "web", "shares": {cluster: 1}}]});
             assert_eq!(
                 outcome(deployments, none, &changes, &sources),
-                format!("HasClaims {cluster}1 no Work")
+                format!("HasClaims {cluster}1 {work}")
             );
         }
     }
