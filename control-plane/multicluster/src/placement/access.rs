@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use api::{
     GroupVersionResource, Reason, Status,
     discovery::Discovery,
-    objects::{ListOptions, PatchType, Scope, Target},
+    objects::{ListOptions, PatchType, Scope, Target, WriteOptions},
 };
 use client::{
     Client, Error, Informers,
     informer::{Change, PartialObject, Selection},
-    typed::{self, DeleteParams},
+    typed::{self, DeleteParams, Propagation},
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -99,15 +99,24 @@ impl Access {
         typed::decode(&response.map_err(|status| failed("patch", target, status))?)
     }
 
+    /// Returns whether the object could be created if its name were free.
+    pub(super) async fn is_admitted(&self, target: &Target, object: &Value) -> bool {
+        let options = WriteOptions { dry_run: true, ..self.0.write_options().clone() };
+        match self.0.objects().create(target, object.to_string().into(), &options).await {
+            Err(status) => status.is(Reason::AlreadyExists) && !status.is_from_webhook(),
+            Ok(_) => true,
+        }
+    }
+
     pub(super) async fn delete(
         &self,
         target: &Target,
         uid: &str,
         version: Option<&str>,
+        propagation: Propagation,
     ) -> Result<(), Error> {
-        let deletion = DeleteParams::of_uid(uid)
-            .propagation(typed::Propagation::Background)
-            .resource_version(version.map(str::to_owned));
+        let deletion =
+            DeleteParams::of_uid(uid).propagation(propagation).resource_version(version.map(str::to_owned));
         match self.0.objects().delete(target, deletion.body(), self.0.write_options()).await {
             Err(status) if !status.is(Reason::NotFound) => Err(failed("delete", target, status)),
             _ => Ok(()),

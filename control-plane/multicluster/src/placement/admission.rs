@@ -1,5 +1,5 @@
-//! Admission policies that record a Placement's author and restrict users to placing objects that they can
-//! read and write.
+//! Admission policies that record a Placement's author and deletion option, and restrict users to placing
+//! objects that they can read and write.
 
 use serde_json::{Value, json};
 
@@ -16,6 +16,12 @@ const TAKES_OVER: &str = "oldObject == null || object.spec != oldObject.spec || 
     (has(object.author) ? !has(oldObject.author) || object.author != oldObject.author : has(oldObject.author))";
 const SET_AUTHOR: &str = "[JSONPatch{op: 'add', path: '/author', value: {'username': request.userInfo.username}}, \
     JSONPatch{op: 'add', path: '/author/groups', value: request.userInfo.groups}]";
+/// CEL condition that holds when the garbage collector removes its finalizer from a deleted Placement.
+const IS_COLLECTED: &str = "oldObject != null && has(oldObject.metadata.deletionTimestamp) && \
+    has(oldObject.metadata.finalizers) && \
+    ('orphan' in oldObject.metadata.finalizers || 'foregroundDeletion' in oldObject.metadata.finalizers)";
+const SET_FINALIZER: &str = "[JSONPatch{op: 'add', path: '/deletionFinalizer', \
+    value: 'orphan' in oldObject.metadata.finalizers ? 'orphan' : 'foregroundDeletion'}]";
 
 /// Builds one policy and binding per verb, with one validation per `spec.objects` entry. The split is needed
 /// because CEL cost limits allow only two authorization checks per expression and 28 per policy.
@@ -36,14 +42,19 @@ pub(super) fn policies() -> Vec<Value> {
                 "spec": {"policyName": name, "validationActions": ["Deny"]}}),
         ]
     };
-    let name = format!("author.placements.{GROUP}");
-    let author = [
-        json!({"apiVersion": version, "kind": "MutatingAdmissionPolicy", "metadata": {"name": name},
-            "spec": {"failurePolicy": "Fail", "reinvocationPolicy": "IfNeeded", "matchConstraints": {"resourceRules": [rule]},
-                "matchConditions": [changed], "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": SET_AUTHOR}}]}}),
-        json!({"apiVersion": version, "kind": "MutatingAdmissionPolicyBinding", "metadata": {"name": name}, "spec": {"policyName": name}}),
-    ];
-    author.into_iter().chain(VERBS.into_iter().flat_map(pair)).collect()
+    let mutation = |name: &str, condition: &Value, patch: &str| {
+        let name = format!("{name}.placements.{GROUP}");
+        [
+            json!({"apiVersion": version, "kind": "MutatingAdmissionPolicy", "metadata": {"name": name},
+                "spec": {"failurePolicy": "Fail", "reinvocationPolicy": "IfNeeded", "matchConstraints": {"resourceRules": [rule]},
+                    "matchConditions": [condition], "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": patch}}]}}),
+            json!({"apiVersion": version, "kind": "MutatingAdmissionPolicyBinding", "metadata": {"name": name}, "spec": {"policyName": name}}),
+        ]
+    };
+    let collected = json!({"name": "is-collected", "expression": IS_COLLECTED});
+    let mutations =
+        [mutation("author", &changed, SET_AUTHOR), mutation("deletion", &collected, SET_FINALIZER)];
+    mutations.into_iter().flatten().chain(VERBS.into_iter().flat_map(pair)).collect()
 }
 
 /// Builds the validation that rejects Placements in reserved namespaces. Members reject them too, but by then

@@ -22,6 +22,7 @@ use client::{
     placement::{LOCAL_REPLICAS, PLACED_BY},
     prometheus_client::metrics::{counter::Counter, gauge::Gauge},
     refs,
+    typed::Propagation,
 };
 use k8s_openapi::{api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde_json::{Value, json};
@@ -144,6 +145,15 @@ impl Reconcile for Controller {
             }
             return Ok(After::Change);
         };
+        if placement.is_deleted_with(kinds::ORPHAN) {
+            // Members keep the objects of a Work that is deleted without having been emptied.
+            let work = kinds::work_name(&key.namespace, &key.name);
+            for cluster in &clusters {
+                crate::delete::<Work>(&self.api.0, &names::namespace_of(&cluster.name), &work).await?;
+            }
+            set_finalizer(&self.api, &mut placement, false).await?;
+            return Ok(After::Change);
+        }
         let is_deleted = placement.metadata.deletion_timestamp.is_some();
         if !is_deleted {
             set_finalizer(&self.api, &mut placement, true).await?;
@@ -177,7 +187,9 @@ impl Reconcile for Controller {
             }
             return Ok(After::Delay(limits::RETRY_PERIOD));
         }
-        if is_deleted && plan.deployments.is_empty() && plan.works.is_empty() {
+        let awaits_members =
+            placement.is_deleted_with(kinds::FOREGROUND) && clusters.iter().any(|one| one.work.is_some());
+        if is_deleted && plan.deployments.is_empty() && plan.works.is_empty() && !awaits_members {
             set_finalizer(&self.api, &mut placement, false).await?;
         }
         // No watch reports that the last dependent of a deleted workload is gone.
@@ -230,7 +242,7 @@ impl Controller {
             match read.and_then(|objects| if objects.len() > room { Err(too_many()) } else { Ok(objects) }) {
                 Ok(objects) => sources
                     .objects
-                    .extend(objects.into_iter().map(|object| Manifest { of: of.clone(), object })),
+                    .extend(objects.into_iter().map(|object| Manifest::new(of.clone(), object))),
                 Err(why) => {
                     sources.problems.push(why);
                     sources.unread.insert(of.clone());
@@ -243,8 +255,8 @@ impl Controller {
             let unread = resources.into_iter().cloned().collect();
             sources = Sources { unread, is_unauthorized: true, problems: vec![why], ..Sources::default() };
         }
-        self.read_deselected(key, placement, &mut sources).await?;
         sources.retained = self.read_retained(&discovery, placement, clusters, &sources).await;
+        self.read_deselected(key, placement, &mut sources).await?;
         self.read_deployments(key, &mut sources).await?;
         let namespace = self.api.find::<Value>(&Target::new(kinds::namespaces(), "", &key.namespace)).await?;
         sources.pod_security =
@@ -315,10 +327,15 @@ impl Controller {
         known.extend(placement.status.workloads.iter().map(|one| one.name.clone()));
         known.retain(|name| !sources.objects.iter().any(|one| one.of == of && one.name() == name));
         for name in known {
+            let id = format!("{of}/{name}");
+            if !is_unread && sources.retained.get(&id).is_some_and(|why| *why != Retention::Claims) {
+                continue;
+            }
             let found =
                 self.api.find::<Value>(&Target::new(kinds::deployments(), &key.namespace, &name)).await?;
             if let Some(object) = found.filter(|object| !meta::is_terminating(object)) {
-                sources.objects.push(Manifest { of: of.clone(), object });
+                sources.retained.remove(&id);
+                sources.objects.push(Manifest::new(of.clone(), object));
                 sources.deselected.extend((!is_unread).then_some(name));
             }
         }
@@ -348,7 +365,10 @@ impl Controller {
         copies.dedup_by_key(|copy| copy.id());
         let mut retained = BTreeMap::new();
         for copy in copies {
-            if let Some(why) = retention::check(&self.api, discovery, copy, &selectors).await {
+            let mistake = if is_active { sources.mistake(&selectors, &copy.of) } else { None };
+            if let Some(why) =
+                retention::check(&self.api, discovery, copy, &selectors, mistake.as_deref()).await
+            {
                 retained.insert(copy.id(), why);
             }
         }
@@ -462,13 +482,16 @@ impl Controller {
             (None, None) => Ok(()),
             (Some(work), None) if work.spec == empty && report::is_applied(work) => {
                 let ObjectMeta { uid, resource_version, .. } = &work.metadata;
-                self.api.delete(&target, uid.as_deref().unwrap_or(""), resource_version.as_deref()).await
+                let (uid, version) = (uid.as_deref().unwrap_or(""), resource_version.as_deref());
+                self.api.delete(&target, uid, version, Propagation::Background).await
             }
             (Some(work), _) if work.spec == *wanted.unwrap_or(&empty) => Ok(()),
-            // Patch without a resource version, so that a member cannot block the update with status writes.
-            (Some(_), _) => {
+            // A plan from a stale Work could drop a manifest that must be kept. Test the generation rather
+            // than the resource version, so that a member cannot block the update with status writes.
+            (Some(work), _) => {
                 let spec = wanted.unwrap_or(&empty);
-                let patch = json!([{"op": "replace", "path": "/spec", "value": spec}]);
+                let patch = json!([{"op": "test", "path": "/metadata/generation", "value": work.metadata.generation},
+                    {"op": "replace", "path": "/spec", "value": spec}]);
                 self.api.patch(&target, PatchType::Json, &patch).await.map(drop)
             }
             (None, Some(spec)) => {

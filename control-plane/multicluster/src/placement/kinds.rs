@@ -8,6 +8,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, LabelSelector, O
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+/// The finalizer of a deletion with `--cascade=orphan`.
+pub(super) const ORPHAN: &str = "orphan";
+/// The finalizer of a deletion with `--cascade=foreground`.
+pub(super) const FOREGROUND: &str = "foregroundDeletion";
+
 /// Replica counts by cluster name.
 pub(super) type Shares = BTreeMap<String, i32>;
 
@@ -16,6 +21,10 @@ pub(super) type Shares = BTreeMap<String, i32>;
 pub(super) struct Placement {
     pub(super) metadata: ObjectMeta,
     pub(super) author: Option<Author>,
+    /// The garbage collector's finalizer that the Placement was deleted with. Admission records it, because
+    /// the collector may remove it before the hub's controller has seen it.
+    #[serde(default, rename = "deletionFinalizer")]
+    pub(super) deletion_finalizer: String,
     pub(super) spec: Spec,
     #[serde(default)]
     pub(super) status: Status,
@@ -106,6 +115,9 @@ pub(super) struct ClusterStatus {
     /// When this state's timer started, if one is running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) since: Option<Time>,
+    /// The weight in force. It differs from the spec while the spec names an unknown cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) weight: Option<u16>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -179,6 +191,21 @@ pub(super) fn work_name(namespace: &str, placement: &str) -> String {
     format!("{namespace}.{placement}")
 }
 
+impl Placement {
+    pub(super) fn is_deleted_with(&self, finalizer: &str) -> bool {
+        let mut present = self.metadata.finalizers.iter().flatten();
+        self.metadata.deletion_timestamp.is_some()
+            && (self.deletion_finalizer == finalizer || present.any(|one| one == finalizer))
+    }
+}
+
+impl Override {
+    /// Returns whether the override is for this object, in any cluster.
+    pub(super) fn matches(&self, source: &Manifest) -> bool {
+        self.resource == source.of.resource && self.name.as_ref().is_none_or(|name| name == source.name())
+    }
+}
+
 impl Work {
     /// Returns the namespace and name of this Work's Placement.
     pub(super) fn placement(&self) -> (&str, &str) {
@@ -206,6 +233,10 @@ impl std::fmt::Display for Resource {
 }
 
 impl Manifest {
+    pub(super) fn new(of: Resource, object: Value) -> Self {
+        Self { of, object }
+    }
+
     pub(super) fn name(&self) -> &str {
         api::meta::name(&self.object)
     }

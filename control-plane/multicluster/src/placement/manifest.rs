@@ -34,12 +34,7 @@ pub(super) fn is_placeable(object: &Value) -> bool {
 /// Strips the object's status and allocated fields, and applies this cluster's overrides.
 pub(super) fn render(source: &Manifest, overrides: &[Override], cluster: &str) -> Result<Manifest, String> {
     let mut object = without_allocations(sanitized(&source.object));
-    let applies = |one: &&Override| {
-        one.cluster == cluster
-            && one.resource == source.of.resource
-            && one.name.as_ref().is_none_or(|name| name == source.name())
-    };
-    for one in overrides.iter().filter(applies) {
+    for one in overrides.iter().filter(|one| one.cluster == cluster && one.matches(source)) {
         let refuse = |why: &str| format!("the override of {} for cluster {cluster} {why}", source.id());
         object = api::patch::json(&object, &one.patch)
             .map_err(|why| refuse(&format!("fails: {}", why.message)))?;
@@ -51,7 +46,7 @@ pub(super) fn render(source: &Manifest, overrides: &[Override], cluster: &str) -
             return Err(refuse("removes its spec"));
         }
     }
-    Ok(Manifest { of: source.of.clone(), object: sanitized(&object) })
+    Ok(Manifest::new(source.of.clone(), sanitized(&object)))
 }
 
 /// Returns the object stripped of its status and all metadata except name, namespace, labels and annotations.
@@ -128,7 +123,7 @@ mod tests {
             patch,
         };
         let overrides = [one("b", patch), one("c", json!([{"op": "remove", "path": "/spec"}]))];
-        render(&Manifest { of: Resource::parse("services"), object }, &overrides, "b")
+        render(&Manifest::new(Resource::parse("services"), object), &overrides, "b")
             .map(|rendered| rendered.object)
     }
 

@@ -21,7 +21,7 @@ use client::{
     error::chain,
     informer::{PartialObject, Selection},
     prometheus_client::metrics::counter::Counter,
-    typed::resource_of,
+    typed::{Propagation, resource_of},
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -31,7 +31,7 @@ use super::{
     access::{self, Access, Triggers},
     holders::{self, HOLDERS, Orders},
     kinds::{self, Manifest, Resource, Work},
-    limits, manifest, report,
+    limits, manifest, report, retention,
 };
 use crate::{ClusterProfile, Member, names};
 
@@ -47,6 +47,8 @@ const POLICY: &str = "multicluster.kontiki.io/placement";
 /// The namespace annotation that lists the resource types placed in the namespace. It tells the member where
 /// to look for objects to prune, even if their Work was emptied while the member was down.
 const INVENTORY: &str = "multicluster.kontiki.io/placed-resources";
+/// The resource that a member never deletes.
+const CLAIMS: &str = "persistentvolumeclaims";
 
 /// Objects by [`Manifest::id`].
 type Objects = BTreeMap<String, (GroupVersionResource, Value)>;
@@ -194,7 +196,7 @@ impl Controller {
             for one in &work.spec.manifests {
                 let id = one.id();
                 let why = match first.get(&id) {
-                    Some((earlier, why)) if *earlier == one => why.clone(),
+                    Some((earlier, why)) if earlier.object == one.object => why.clone(),
                     Some(_) => Some(format!("{id} conflicts with another Placement's manifest")),
                     // An object of an untracked resource would never be pruned.
                     None if !resources.contains(&one.of) => Some(format!(
@@ -227,7 +229,7 @@ impl Controller {
         if !applied.is_empty() {
             self.applied.lock().insert(name.to_owned(), applied);
         }
-        objects.retain(|_, (resource, _)| resource.resource != "persistentvolumeclaims");
+        objects.retain(|_, (resource, _)| resource.resource != CLAIMS);
         match self.prune(name, &orders, &mut objects).await {
             Ok(()) => {
                 let left =
@@ -274,13 +276,28 @@ impl Controller {
             object["metadata"]["uid"] = json!(meta::uid(found));
         }
         object["metadata"]["annotations"][HOLDERS] = json!(orders.holders(&manifest.id(), recorded));
-        // Do not force on creation, because another client may have created the object since the lookup.
-        let written = self.api.patch(&target, PatchType::Apply { force: found.is_some() }, &object).await;
-        objects.insert(manifest.id(), (resource, written.map_err(|error| chain(&error))?));
         self.triggers.follow(&followed, move |change: &client::informer::Change<PartialObject>| {
             queue.add_after(change.key().namespace, limits::BATCH_DELAY);
         });
-        Ok(())
+        // Do not force on creation, because another client may have created the object since the lookup.
+        let error = match self.api.patch(&target, PatchType::Apply { force: found.is_some() }, &object).await
+        {
+            Ok(written) => {
+                objects.insert(manifest.id(), (resource, written));
+                return Ok(());
+            }
+            Err(error) => error,
+        };
+        if let Some(found) = &found
+            && error.status().is_some_and(|status| is_replaceable(manifest, found, status))
+            && self.api.is_admitted(&target, &manifest::sanitized(&manifest.object)).await
+        {
+            // The deletion triggers the reconcile that creates the object again.
+            let deleted = self.api.delete(&target, meta::uid(found), None, Propagation::Orphan).await;
+            deleted.map_err(|error| chain(&error))?;
+            return Err(format!("{} is being recreated to change an immutable field", manifest.id()));
+        }
+        Err(chain(&error))
     }
 
     /// Updates each object's list of holding Placements. Objects with no holder left are deleted from the
@@ -314,7 +331,7 @@ impl Controller {
         }
         for (id, target, uid, next) in changes {
             if next.is_empty() {
-                self.api.delete(&target, &uid, None).await?;
+                self.api.delete(&target, &uid, None, Propagation::Background).await?;
                 objects.remove(&id);
                 self.pruned.inc();
                 tracing::info!(namespace, object = id, "deleted an object that is no longer placed");
@@ -346,6 +363,23 @@ fn refusal(name: &str, found: Option<&Value>, level: &str) -> Option<String> {
         Some(_) | None => return None,
     };
     Some(format!("namespace {name} {why}"))
+}
+
+/// Returns whether a copy may be deleted without its dependents and created again, after `refusal` of an
+/// update. This repeats a change of an immutable field on the hub.
+fn is_replaceable(manifest: &Manifest, found: &Value, refusal: &api::Status) -> bool {
+    // The reason alone is not enough. An update is also invalid if it clashes with a field that a user set in
+    // the member, and admission policies and webhooks can use any reason and text.
+    let phrases = ["field is immutable", "may not change once set", "updates to statefulset spec"];
+    let is_immutable = refusal.is(api::Reason::Invalid)
+        && phrases.into_iter().any(|phrase| refusal.message.contains(phrase))
+        && !refusal.message.contains("denied");
+    // With another selector, the successor would not adopt the pods.
+    let keeps_pods =
+        manifest.of.group != "apps" || manifest.object["spec"]["selector"] == found["spec"]["selector"];
+    // The deletion of any other resource may destroy data.
+    let is_safe = retention::is_default(&manifest.of) && manifest.of.resource != CLAIMS;
+    is_immutable && keeps_pods && is_safe
 }
 
 fn strictness(level: &str) -> usize {
@@ -498,6 +532,29 @@ mod tests {
         assert_eq!(left(&[], true, true).await, all);
         assert_eq!(left(&["web"], false, true).await, all);
         assert_eq!(left(&["web"], true, false).await, all);
+    }
+
+    #[test]
+    fn a_copy_is_replaced_only_for_an_immutable_field_and_if_nothing_is_lost() {
+        let object = |app: &str| json!({"spec": {"selector": {"app": app}}});
+        for (resource, message, app, expected) in [
+            ("statefulsets.apps", "field is immutable", "web", true),
+            ("statefulsets.apps", "Forbidden: updates to statefulset spec for fields", "web", true),
+            ("statefulsets.apps", "the policy denied request: field is immutable", "web", false),
+            ("services", "spec.ports[1].name: Duplicate value", "web", false),
+            ("statefulsets.apps", "field is immutable", "other", false),
+            ("services", "may not change once set", "other", true),
+            (CLAIMS, "field is immutable", "web", false),
+            ("databases.example.com", "field is immutable", "web", false),
+        ] {
+            let manifest = Manifest::new(Resource::parse(resource), object(app));
+            let refusal = api::Status::failure(api::Reason::Invalid, message);
+            assert_eq!(
+                is_replaceable(&manifest, &object("web"), &refusal),
+                expected,
+                "{resource} {message} {app}"
+            );
+        }
     }
 
     #[test]

@@ -10,8 +10,8 @@
 //! replicas, which is set through the annotations in [`client::placement`].
 //!
 //! 1. A cluster scales down only to the extent that the other clusters' assigned replicas are available.
-//! 2. An unreachable cluster or a failed read never reduces the replicas assigned to a cluster, and never
-//!    removes an object.
+//! 2. An unreachable cluster, a failed read or a name that the hub cannot find never reduces the replicas
+//!    assigned to a cluster, and never removes an object.
 //! 3. Failover timers do not run while more than half of the clusters in the cluster set are unreachable.
 //! 4. Failover never moves the replicas of a Deployment with volumes to another cluster.
 //! 5. The hub's only state is the Placement's status, which it writes before acting on it.

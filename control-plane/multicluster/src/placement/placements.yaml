@@ -35,6 +35,9 @@ spec:
             properties:
               username: {type: string}
               groups: {type: array, items: {type: string}}
+          deletionFinalizer:
+            description: The finalizer of an orphaning or foreground deletion, set by the server.
+            type: string
           spec:
             type: object
             required: [objects]
@@ -157,6 +160,7 @@ spec:
                     name: {type: string}
                     state: {type: string, enum: [Healthy, Unreachable, FailedOver, Returning]}
                     since: {description: When the timer for this state started., type: string, format: date-time}
+                    weight: {description: The weight in force., type: integer, minimum: 0, maximum: 1000}
               workloads:
                 type: array
                 items:

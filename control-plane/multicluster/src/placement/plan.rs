@@ -15,8 +15,8 @@ use serde_json::{Value, json};
 
 use super::{
     kinds::{
-        ClusterStatus, Manifest, Placement, Resource, Shares, State, Status, Strategy, Work, WorkSpec,
-        WorkloadStatus,
+        ClusterStatus, Manifest, ObjectSelector, Placement, Resource, Shares, Spec, State, Status, Strategy,
+        Work, WorkSpec, WorkloadStatus,
     },
     limits, manifest,
     report::{self, Counts},
@@ -66,6 +66,20 @@ pub(super) struct Sources {
     pub(super) sets: Vec<Value>,
     pub(super) pod_security: String,
     pub(super) problems: Vec<String>,
+}
+
+impl Sources {
+    /// Describes an entry of `spec.objects` that finds nothing, and may be a misspelling of one that selected
+    /// an object of this resource.
+    pub(super) fn mistake(&self, selectors: &[&ObjectSelector], of: &Resource) -> Option<String> {
+        let finds = |selector: &ObjectSelector| {
+            self.objects.iter().filter(|one| one.of == *of).any(|one| {
+                selector.matches(&api::json::from_value(one.object["metadata"].clone()).unwrap_or_default())
+            })
+        };
+        let is_empty = selectors.iter().any(|one| one.of == *of && !finds(one));
+        self.problems.first().cloned().or_else(|| is_empty.then(|| format!("a selector matches no {of}")))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -176,19 +190,36 @@ impl Observed<'_> {
                     .as_ref()
                     .is_none_or(|by| labels::matches(by, cluster.labels.as_ref()))
         };
-        let mut selected: Vec<&Cluster> = self.clusters.iter().filter(matches).collect();
-        if selected.is_empty() {
-            // If no cluster matches, keep the objects. A misspelled label is more likely than an intent to
-            // remove everything.
-            problems.push("no cluster matches spec.clusters, so the objects stay where they are".to_owned());
-            selected = self.clusters.iter().filter(|one| known(one).is_some()).collect();
-        }
-        let step = |cluster: &Cluster| {
-            let new = ClusterStatus { name: cluster.name.clone(), ..ClusterStatus::default() };
-            let previous = known(cluster).unwrap_or(&new);
-            shares::step(previous, cluster.is_healthy, self.most_are_lost(), spec.failover, self.now)
+        let has_match = self.clusters.iter().any(|one| matches(&one));
+        let overridden = spec.overrides.iter().map(|one| &one.cluster);
+        let mut named = spec.clusters.names.iter().flatten().chain(spec.weights.keys()).chain(overridden);
+        // A misspelled name or label is more likely than an intent to remove objects.
+        let mistake = match named.find(|name| !self.is_member(name)) {
+            Some(name) => Some(format!("the set has no cluster {name}")),
+            None => (!has_match).then(|| "no cluster matches spec.clusters".to_owned()),
         };
-        selected.into_iter().map(step).collect()
+        problems.extend(mistake.as_ref().map(|why| format!("{why}, so the objects stay where they are")));
+        let next = |cluster: &Cluster| {
+            // Before the first placement, the objects are on the hub.
+            let is_origin = has_match && status.clusters.is_empty() && cluster.name == self.hub;
+            let stays = mistake.is_some() && (is_origin || known(cluster).is_some());
+            let mut previous = match known(cluster) {
+                Some(previous) => previous.clone(),
+                None => ClusterStatus { name: cluster.name.clone(), ..ClusterStatus::default() },
+            };
+            // A new cluster has no weight yet, and version 0.1.0 recorded none.
+            if mistake.is_none() || previous.weight.is_none() {
+                previous.weight = Some(spec.weights.get(&cluster.name).copied().unwrap_or(1));
+            }
+            (stays || matches(&cluster)).then(|| {
+                shares::step(&previous, cluster.is_healthy, self.most_are_lost(), spec.failover, self.now)
+            })
+        };
+        self.clusters.iter().filter_map(next).collect()
+    }
+
+    fn is_member(&self, name: &str) -> bool {
+        self.clusters.iter().any(|one| one.name == name)
     }
 
     /// Returns whether a workload has claims on the hub, after overrides, or in a member's current copy.
@@ -277,7 +308,9 @@ impl Observed<'_> {
         }
         let selected = if self.sources.deselected.contains(name) { &[] } else { selected };
         let workload = Workload { replicas, has_volumes, previous: &previous, available: &available };
-        let shares = shares::plan(spec, selected, self.hub, &workload);
+        let weights = selected.iter().filter_map(|one| Some((one.name.clone(), one.weight?))).collect();
+        let in_force = Spec { strategy: spec.strategy, weights, ..Spec::default() };
+        let shares = shares::plan(&in_force, selected, self.hub, &workload);
         let copies = if spec.strategy == Strategy::Copy { selected.len().max(1) } else { 1 };
         let wanted = replicas.saturating_mul(copies.try_into().unwrap_or(i32::MAX));
         let is_back = selected.is_empty() && shares.keys().all(|name| name == self.hub);
@@ -317,8 +350,7 @@ impl Observed<'_> {
                 problems.push(format!("the hub refuses {} for cluster {}: {why}", source.id(), cluster.name));
                 kept()
             } else {
-                let rendered = manifest::render(source, &self.placement.spec.overrides, &cluster.name);
-                rendered.map_err(|why| problems.push(why)).ok().or_else(kept)
+                self.render(source, cluster).map_err(|why| problems.push(why)).ok().or_else(kept)
             };
             bytes += next.as_ref().map_or(0, size);
             manifests.extend(next);
@@ -345,6 +377,16 @@ impl Observed<'_> {
         WorkSpec { pod_security: self.sources.pod_security.clone(), failed_over: false, manifests }
     }
 
+    /// Renders the next version of an object for a member.
+    fn render(&self, source: &Manifest, cluster: &Cluster) -> Result<Manifest, String> {
+        let (overrides, old) = (&self.placement.spec.overrides, cluster.copy_of(source));
+        let misdirected = overrides.iter().find(|one| one.matches(source) && !self.is_member(&one.cluster));
+        if let Some(one) = misdirected.filter(|_| old.is_some()) {
+            return Err(format!("an override of {} is for the unknown cluster {}", source.id(), one.cluster));
+        }
+        manifest::render(source, overrides, &cluster.name)
+    }
+
     /// Sums the replicas of all reachable clusters. They count as updated only once the member has applied
     /// the current plan.
     fn sum(&self, source: &Manifest, shares: &Shares, works: &BTreeMap<String, WorkSpec>) -> Counts {
@@ -364,7 +406,7 @@ impl Observed<'_> {
                     ("HasClaims", "has PersistentVolumeClaims and cannot be placed".to_owned())
                 }
                 Retention::Orphaned(why) => ("Orphaned", format!("was deleted on the hub, but {why}")),
-                Retention::Unknown(why) => ("NotPlaced", format!("cannot be read: {why}")),
+                Retention::Unknown(why) => ("NotPlaced", format!("is not withdrawn, because {why}")),
             };
             return not(reason, &format!("{id} {why}; members keep any existing copies unchanged"));
         }
@@ -451,7 +493,7 @@ mod tests {
 
     fn source(resource: &str, spec: Value) -> Manifest {
         let object = json!({"apiVersion": "v1", "kind": "Any", "metadata": {"name": "web", "namespace": "shop"}, "spec": spec});
-        Manifest { of: Resource::parse(resource), object }
+        Manifest::new(Resource::parse(resource), object)
     }
 
     fn sources() -> Sources {
@@ -496,6 +538,13 @@ mod tests {
         huge.objects[1] = source("services", json!("x".repeat(limits::WORK_BYTES_MAX)));
         let rows = [
             (json!({"spec": {"clusters": {"names": ["typo"]}}}), sources(), "", "NotPlaced NotNeeded"),
+            (
+                json!({"spec": {"clusters": {"names": ["a", "b", "cc"]}}}),
+                sources(),
+                "",
+                "NotPlaced NotNeeded",
+            ),
+            (json!({"spec": {"weights": {"c": 9, "bb": 9}}}), sources(), "", "NotPlaced NotNeeded"),
             (patched(json!({"op": "remove", "path": "/absent"})), sources(), "", "NotPlaced NotNeeded"),
             (json!({}), unread, "", "Progressing NotNeeded"),
             (json!({}), huge, "", "NotPlaced NotNeeded"),
@@ -515,6 +564,22 @@ mod tests {
             let unchanged = WorkSpec { failed_over: lost == "c", ..settled["c"].clone() };
             assert_eq!(plan.works["c"], unchanged, "{expected}");
         }
+    }
+
+    #[test]
+    fn a_misspelled_override_keeps_the_overridden_copy() {
+        let overrides = json!([override_for_c("/spec/paused", &json!(true))]);
+        let mut misspelled = overrides.clone();
+        misspelled[0]["cluster"] = json!("cc");
+        let plan = replan_after(&overrides, json!({"spec": {"overrides": misspelled}}), &sources(), "");
+        assert_eq!(plan.works["c"].manifests[1].object["spec"]["paused"], true);
+    }
+
+    #[test]
+    fn an_upgrade_keeps_the_weights_of_a_spec_that_names_an_unknown_cluster() {
+        let changes = json!({"spec": {"weights": {"c": 9, "gone": 1}},
+            "status": {"clusters": [{"name": "c", "state": "Healthy"}]}});
+        assert_eq!(replan(changes, &sources(), "").deployments["web"].shares["c"], 6);
     }
 
     #[test]

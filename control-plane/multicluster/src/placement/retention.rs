@@ -2,7 +2,8 @@
 //!
 //! The hub may first see a deletion after the object is gone, for example after a restart, so it cannot rely
 //! on the `orphan` finalizer. It looks for the object's dependents instead: a cascading deletion removes
-//! them, and an orphaning deletion leaves them.
+//! them, and an orphaning deletion leaves them. Other objects have no such evidence, so members keep them as
+//! long as the Placement names them.
 
 use api::{GroupVersionResource, discovery::Discovery, meta, objects::Target};
 use client::{Error, error::chain, informer::PartialObject, labels, refs};
@@ -32,19 +33,20 @@ pub(super) enum Retention {
     /// The object was deleted, and its dependents remain or may remain. The text completes a sentence about
     /// the object.
     Orphaned(String),
-    /// The state of the object is uncertain, for this reason.
+    /// The object may not have been withdrawn on purpose, for this reason.
     Unknown(String),
 }
 
 /// Returns why members must keep `copy`, whose source was not among the selected objects. Returns `None` if
-/// they may delete it.
+/// they may delete it. `mistake` describes an entry of `spec.objects` that may have been meant to select it.
 pub(super) async fn check(
     api: &Access,
     discovery: &Discovery,
     copy: &Manifest,
     selectors: &[&ObjectSelector],
+    mistake: Option<&str>,
 ) -> Option<Retention> {
-    read(api, discovery, copy, selectors)
+    read(api, discovery, copy, selectors, mistake)
         .await
         .unwrap_or_else(|error| Some(Retention::Unknown(chain(&error))))
 }
@@ -54,37 +56,46 @@ async fn read(
     discovery: &Discovery,
     copy: &Manifest,
     selectors: &[&ObjectSelector],
+    mistake: Option<&str>,
 ) -> Result<Option<Retention>, Error> {
     let selects = |object: &Value| {
         let meta: ObjectMeta = api::json::from_value(object["metadata"].clone()).unwrap_or_default();
         selectors.iter().any(|one| one.of == copy.of && one.matches(&meta))
     };
+    let unknown = |why: &str| Retention::Unknown(why.to_owned());
     let dependents = DEPENDENTS.iter().find(|(of, _)| Resource::parse(of) == copy.of).map(|(_, of)| *of);
-    // Any resource that an administrator has added may own pods or claims.
-    let may_own = !is_default(&copy.of) && selects(&copy.object);
-    let has_claims = manifest::has_claims(&copy.object);
-    if dependents.is_none() && !may_own && !has_claims {
-        return Ok(None);
+    let (is_selected, has_claims) = (selects(&copy.object), manifest::has_claims(&copy.object));
+    // If the spec still selects the copy, the change was made to the source.
+    let mistake = mistake.filter(|_| !is_selected).map(unknown);
+    if dependents.is_none() && !is_selected && !has_claims {
+        return Ok(mistake);
     }
-    let Ok(resource) = access::resolve(discovery, &copy.of) else { return Ok(None) };
+    let Ok(resource) = access::resolve(discovery, &copy.of) else { return Ok(mistake) };
     let namespace = meta::namespace(&copy.object);
     let source = api.find::<Value>(&Target::new(resource, namespace, copy.name())).await?;
     if let Some(source) = source.filter(|source| !meta::is_terminating(source)) {
-        let is_recreated = manifest::is_placeable(&source) && selects(&source);
-        let recreated = is_recreated.then(|| Retention::Unknown("it was just recreated".to_owned()));
-        return Ok(has_claims.then_some(Retention::Claims).or(recreated));
+        let unplaced = selects(&source).then(|| unknown("a controller owns it, or it was just recreated"));
+        return Ok(unplaced.or(mistake).or(has_claims.then_some(Retention::Claims)));
     }
-    let Some(of) = dependents else {
-        return Ok(may_own.then(|| Retention::Orphaned("spec.objects still selects it".to_owned())));
-    };
-    let resource = GroupVersionResource::new(&copy.of.group, "v1", of);
-    let candidates: Vec<PartialObject> = api.list(&resource, namespace, "").await?;
-    let found = candidates.into_iter().find(|one| is_dependent(&one.metadata, &copy.object));
-    Ok(found
-        .map(|one| Retention::Orphaned(format!("{of}/{} remains", one.metadata.name.unwrap_or_default()))))
+    if let Some(of) = dependents {
+        let resource = GroupVersionResource::new(&copy.of.group, "v1", of);
+        let candidates: Vec<PartialObject> = api.list(&resource, namespace, "").await?;
+        if let Some(one) = candidates.into_iter().find(|one| is_dependent(&one.metadata, &copy.object)) {
+            let name = one.metadata.name.unwrap_or_default();
+            return Ok(Some(Retention::Orphaned(format!("{of}/{name} remains"))));
+        }
+        // These workloads always have dependents, so the deletion has cascaded. A CronJob may have had none.
+        if copy.of.group == "apps" {
+            return Ok(None);
+        }
+    }
+    let is_named = selectors.iter().any(|one| one.of == copy.of && one.name.as_deref() == Some(copy.name()));
+    // Any resource that an administrator has added may own pods or claims.
+    let is_wanted = is_named || (is_selected && !is_default(&copy.of));
+    Ok(is_wanted.then(|| Retention::Orphaned("spec.objects still selects it".to_owned())).or(mistake))
 }
 
-fn is_default(of: &Resource) -> bool {
+pub(super) fn is_default(of: &Resource) -> bool {
     RESOURCES.iter().any(|(group, resources)| *group == of.group && resources.contains(&of.resource.as_str()))
 }
 
@@ -117,7 +128,8 @@ mod tests {
     use super::*;
 
     /// Checks the copy `web` against a hub that has these objects, each given as its resource and metadata.
-    async fn verdict(of: &str, spec: Value, is_selected: bool, objects: &[(&str, Value)]) -> String {
+    /// `name` is the name in `spec.objects`, or empty.
+    async fn verdict(of: &str, spec: Value, name: &str, objects: &[(&str, Value)]) -> String {
         let api = Access(Client::new(Arc::new(fake::Objects::new())));
         for (of, metadata) in objects {
             let (of, name) = (Resource::parse(of), metadata["name"].as_str().unwrap());
@@ -130,10 +142,11 @@ mod tests {
         }
         let kind = if of == "cronjobs.batch" { "CronJob" } else { "Deployment" };
         let object = json!({"kind": kind, "metadata": {"name": "web", "namespace": "shop"}, "spec": spec});
-        let copy = Manifest { of: Resource::parse(of), object };
-        let selector = ObjectSelector { of: copy.of.clone(), name: Some("web".to_owned()), selector: None };
-        let selectors = Vec::from_iter(is_selected.then_some(&selector));
-        match check(&api, &api.discover().await.unwrap(), &copy, &selectors).await {
+        let copy = Manifest::new(Resource::parse(of), object);
+        let selector = ObjectSelector { of: copy.of.clone(), name: Some(name.to_owned()), selector: None };
+        let selectors = Vec::from_iter((!name.is_empty()).then_some(&selector));
+        let mistake = (!name.is_empty()).then_some("a name is not found");
+        match check(&api, &api.discover().await.unwrap(), &copy, &selectors, mistake).await {
             Some(Retention::Claims) => "claims".to_owned(),
             Some(Retention::Orphaned(why) | Retention::Unknown(why)) => why,
             None => "delete".to_owned(),
@@ -167,38 +180,39 @@ mod tests {
             (vec![set("db-1", None), set("web-canary-1", Some(("Deployment", "web-canary")))], "delete"),
         ];
         for (objects, expected) in rows {
-            for is_selected in [true, false] {
+            for name in ["web", ""] {
                 let spec = json!({"selector": {"matchLabels": {"app": "web"}}});
-                assert_eq!(
-                    verdict("deployments.apps", spec, is_selected, &objects).await,
-                    expected,
-                    "{objects:?}"
-                );
+                assert_eq!(verdict("deployments.apps", spec, name, &objects).await, expected, "{objects:?}");
             }
         }
     }
 
     #[tokio::test]
-    async fn other_copies_are_kept_only_if_their_deletion_could_lose_data() {
+    async fn other_copies_are_deleted_only_after_a_withdrawal() {
         let (plain, claims) = (json!({}), json!({"volumeClaimTemplates": [{}]}));
         let one = |of, name: &str| vec![(of, json!({"name": name}))];
         let (sets, revisions) = ("statefulsets.apps", "controllerrevisions.apps");
-        // Each case is (resource, spec of the copy, selected, objects on the hub, expected verdict).
+        let (named, misspelled) = ("spec.objects still selects it", "a name is not found");
+        // Each case is (resource, spec of the copy, name in the spec, objects on the hub, expected verdict).
         let rows = [
-            (sets, &claims, true, one(revisions, "web-1"), "controllerrevisions/web-1 remains"),
-            (sets, &claims, true, vec![], "delete"),
-            (sets, &claims, false, one(sets, "web"), "claims"),
-            (sets, &plain, false, one(sets, "web"), "delete"),
-            (sets, &plain, true, one(sets, "web"), "it was just recreated"),
-            ("cronjobs.batch", &plain, true, one("jobs.batch", "web-1"), "jobs/web-1 remains"),
-            ("cronjobs.batch", &plain, true, one("jobs.batch", "db-1"), "delete"),
-            ("cronjobs.batch", &plain, true, one("jobs.batch", "web-migrate"), "delete"),
-            ("secrets", &plain, true, vec![], "delete"),
-            ("jobs.batch", &plain, true, vec![], "spec.objects still selects it"),
-            ("jobs.batch", &plain, false, vec![], "delete"),
+            (sets, &claims, "web", one(revisions, "web-1"), "controllerrevisions/web-1 remains"),
+            (sets, &claims, "web", vec![], "delete"),
+            (sets, &claims, "", one(sets, "web"), "claims"),
+            (sets, &plain, "", one(sets, "web"), "delete"),
+            (sets, &plain, "wbe", one(sets, "web"), misspelled),
+            (sets, &plain, "web", one(sets, "web"), "a controller owns it, or it was just recreated"),
+            ("cronjobs.batch", &plain, "", one("jobs.batch", "web-1"), "jobs/web-1 remains"),
+            ("cronjobs.batch", &plain, "", one("jobs.batch", "db-1"), "delete"),
+            ("cronjobs.batch", &plain, "", one("jobs.batch", "web-migrate"), "delete"),
+            ("cronjobs.batch", &plain, "web", vec![], named),
+            ("secrets", &plain, "web", vec![], named),
+            ("secrets", &plain, "wbe", one("secrets", "web"), misspelled),
+            ("secrets", &plain, "", one("secrets", "web"), "delete"),
+            ("jobs.batch", &plain, "web", vec![], named),
+            ("jobs.batch", &plain, "", vec![], "delete"),
         ];
-        for (of, spec, is_selected, objects, expected) in rows {
-            assert_eq!(verdict(of, spec.clone(), is_selected, &objects).await, expected, "{of} {objects:?}");
+        for (of, spec, name, objects, expected) in rows {
+            assert_eq!(verdict(of, spec.clone(), name, &objects).await, expected, "{of} {name} {objects:?}");
         }
     }
 }

@@ -124,7 +124,8 @@ pub(super) async fn refusals(
 /// Returns a member's copy of an object. For a Deployment, the original replica count replaces the member's
 /// share.
 fn copy_of(source: &Manifest, manifests: &[Manifest]) -> Option<Manifest> {
-    let mut copy = manifests.iter().find(|one| one.of == source.of && one.name() == source.name())?.clone();
+    let found = manifests.iter().find(|one| one.of == source.of && one.name() == source.name())?;
+    let mut copy = Manifest::new(found.of.clone(), found.object.clone());
     if let Some(replicas) = copy.object.pointer_mut("/spec/replicas").filter(|_| source.of.is_deployments()) {
         replicas.clone_from(&source.object["spec"]["replicas"]);
     }
@@ -184,5 +185,5 @@ fn pod_of(workload: &Manifest, uid: &str) -> Option<(Author, Manifest)> {
         username: service_account_user("kube-system", account),
         groups: service_account_groups("kube-system"),
     };
-    Some((controller, Manifest { of: Resource::parse("pods"), object: pod }))
+    Some((controller, Manifest::new(Resource::parse("pods"), pod)))
 }

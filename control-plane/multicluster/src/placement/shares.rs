@@ -42,14 +42,14 @@ pub(super) fn step(
         State::Returning => Some((failover.return_after_seconds, State::Healthy)),
         State::Healthy | State::FailedOver => None,
     });
-    let name = previous.name.clone();
-    let Some((seconds, next)) = timer else { return ClusterStatus { name, state, since: None } };
+    let status = |state, since| ClusterStatus { state, since, ..previous.clone() };
+    let Some((seconds, next)) = timer else { return status(state, None) };
     // A start time in the future means that the clock was set back.
     let since = previous.since.clone().filter(|since| state == previous.state && since.0 <= now);
     let since = since.unwrap_or_else(|| whole_seconds(now));
     match now.duration_since(since.0).as_secs() >= seconds {
-        true => ClusterStatus { name, state: next, since: None },
-        false => ClusterStatus { name, state, since: Some(since) },
+        true => status(next, None),
+        false => status(state, Some(since)),
     }
 }
 
@@ -154,8 +154,11 @@ mod tests {
             "~" => State::Returning,
             _ => State::Healthy,
         };
-        let cluster =
-            |one: &str| ClusterStatus { name: one[..1].to_owned(), state: state(&one[1..]), since: None };
+        let cluster = |one: &str| ClusterStatus {
+            name: one[..1].to_owned(),
+            state: state(&one[1..]),
+            ..ClusterStatus::default()
+        };
         text.split_whitespace().map(cluster).collect()
     }
 
