@@ -83,6 +83,24 @@ impl Access {
         }
     }
 
+    /// Lists up to `limit` matching objects, and ignores the rest.
+    pub(super) async fn list_first(
+        &self,
+        scope: &Scope,
+        labels: &str,
+        limit: u32,
+    ) -> Result<Vec<Value>, Error> {
+        let options = ListOptions { label_selector: labels.to_owned(), limit, ..ListOptions::default() };
+        let target = Target::new(scope.resource.clone(), &scope.namespace, "");
+        let listed = self.0.objects().list(scope, &options).await;
+        listed
+            .map_err(|status| failed("list", &target, status))?
+            .items
+            .iter()
+            .map(|body| typed::decode(body))
+            .collect()
+    }
+
     pub(super) async fn create(&self, target: &Target, object: &Value) -> Result<Value, Error> {
         let response = self.0.objects().create(target, typed::encode(object)?, self.0.write_options()).await;
         typed::decode(&response.map_err(|status| failed("create", target, status))?)

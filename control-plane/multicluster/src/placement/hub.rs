@@ -29,7 +29,10 @@ use serde_json::{Value, json};
 
 use super::{
     access::{self, Access, Triggers},
-    kinds::{self, Manifest, ObjectSelector, Placement, Resource, State, Status, Work, WorkSpec},
+    health,
+    kinds::{
+        self, HealthState, Manifest, ObjectSelector, Placement, Resource, State, Status, Work, WorkSpec,
+    },
     limits, manifest,
     member::ENFORCE,
     plan::{Cluster, Observed, Plan, Sources},
@@ -192,8 +195,14 @@ impl Reconcile for Controller {
         if is_deleted && plan.deployments.is_empty() && plan.works.is_empty() && !awaits_members {
             set_finalizer(&self.api, &mut placement, false).await?;
         }
-        // No watch reports that the last dependent of a deleted workload is gone.
-        let is_waiting = sources.retained.values().any(|why| *why != Retention::Claims);
+        // No watch reports that the last dependent of a deleted workload is gone, that a pod has failed, or
+        // that a progress deadline has passed.
+        let is_waiting = sources.retained.values().any(|why| *why != Retention::Claims)
+            || plan
+                .status
+                .health
+                .iter()
+                .any(|one| ![HealthState::Healthy, HealthState::Unknown].contains(&one.state));
         let longest = if is_waiting { limits::RETRY_PERIOD } else { limits::RESYNC_PERIOD };
         Ok(After::Delay(next_pass(&placement).min(longest)))
     }
@@ -258,6 +267,7 @@ impl Controller {
         sources.retained = self.read_retained(&discovery, placement, clusters, &sources).await;
         self.read_deselected(key, placement, &mut sources).await?;
         self.read_deployments(key, &mut sources).await?;
+        sources.health = self.read_health(&sources).await;
         let namespace = self.api.find::<Value>(&Target::new(kinds::namespaces(), "", &key.namespace)).await?;
         sources.pod_security =
             namespace.as_ref().and_then(|one| meta::label(one, ENFORCE)).unwrap_or("").to_owned();
@@ -401,6 +411,18 @@ impl Controller {
             }
         });
         Ok(())
+    }
+
+    /// Returns the health of the workloads on the hub itself.
+    async fn read_health(&self, sources: &Sources) -> Vec<health::Health> {
+        let mut all = Vec::new();
+        for source in &sources.objects {
+            if health::is_workload(&source.of) {
+                let local = report::local_view(source, &sources.sets);
+                all.push(health::read(&self.api, &source.of, &local).await);
+            }
+        }
+        all
     }
 
     async fn write_status(

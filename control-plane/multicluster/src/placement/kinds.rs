@@ -105,7 +105,30 @@ pub(super) struct Status {
     pub(super) ready_replicas: i64,
     pub(super) clusters: Vec<ClusterStatus>,
     pub(super) workloads: Vec<WorkloadStatus>,
+    pub(super) health: Vec<WorkloadHealth>,
     pub(super) conditions: Vec<Condition>,
+}
+
+/// The health of one workload in one cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct WorkloadHealth {
+    /// The [ID](Manifest::id) of the workload.
+    pub(super) workload: String,
+    pub(super) cluster: String,
+    pub(super) state: HealthState,
+    pub(super) message: String,
+}
+
+/// The states of a workload, from worst to best.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum HealthState {
+    Failing,
+    /// The cluster is unreachable.
+    Unknown,
+    #[default]
+    Progressing,
+    Healthy,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -163,11 +186,14 @@ pub(super) struct WorkSpec {
     pub(super) manifests: Vec<Manifest>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Manifest {
     #[serde(flatten)]
     pub(super) of: Resource,
     pub(super) object: Value,
+    /// A hash of the pod template. The member reports it once it has applied the manifest.
+    #[serde(default)]
+    pub(super) revision: String,
 }
 
 pub(super) fn placements() -> GroupVersionResource {
@@ -234,7 +260,7 @@ impl std::fmt::Display for Resource {
 
 impl Manifest {
     pub(super) fn new(of: Resource, object: Value) -> Self {
-        Self { of, object }
+        Self { of, object, ..Self::default() }
     }
 
     pub(super) fn name(&self) -> &str {

@@ -18,9 +18,16 @@ pub(super) const RESOURCES_MAX: usize = 64;
 pub(super) const HOLDERS_MAX: usize = 64;
 /// Maximum characters in a status message, including those written by members.
 pub(super) const MESSAGE_CHARS_MAX: usize = 512;
+/// Maximum pods of an unhealthy workload that are searched for the cause.
+pub(super) const PODS_MAX: u32 = 500;
+/// How long a pod must be unschedulable to count as failing. Binding a volume or preempting a pod takes less.
+pub(super) const PENDING_SECONDS_MIN: i64 = 10;
+/// Maximum entries in `status.health`, which limits it to about 200 KiB. The healthiest are omitted.
+pub(super) const HEALTH_ENTRIES_MAX: usize = 256;
 /// How long changes are batched before a reconcile. Also limits the load from a member's status updates.
 pub(super) const BATCH_DELAY: Duration = Duration::from_millis(250);
-/// Retry delay after a failed write. There is no backoff, because a failover timer may be running.
+/// Retry delay after a failed write, and polling interval for unhealthy workloads. There is no backoff,
+/// because a failover timer may be running.
 pub(super) const RETRY_PERIOD: Duration = Duration::from_secs(5);
 /// Maximum Works per member.
 pub(super) const WORKS_MAX: u32 = 5_000;

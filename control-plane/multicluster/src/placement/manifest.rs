@@ -1,6 +1,7 @@
 //! Renders a hub object into the manifest sent to a member. Performs no I/O.
 
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use super::kinds::{Manifest, Override};
 
@@ -61,6 +62,12 @@ pub(super) fn sanitized(object: &Value) -> Value {
     }
     fields.insert("metadata".to_owned(), metadata);
     Value::Object(fields)
+}
+
+/// Returns a hash of a rendered workload's pod template.
+pub(super) fn revision(object: &Value) -> String {
+    let digest = Sha256::digest(object["spec"]["template"].to_string());
+    digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns whether a Deployment's pods store data that ties them to their cluster.

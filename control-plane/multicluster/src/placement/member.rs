@@ -13,6 +13,7 @@ use api::{
     discovery::Discovery,
     meta,
     objects::{PatchType, Target},
+    pointer::items,
 };
 use async_trait::async_trait;
 use client::{
@@ -29,6 +30,7 @@ use serde_json::{Value, json};
 use super::{
     RESERVED_PREFIXES,
     access::{self, Access, Triggers},
+    health,
     holders::{self, HOLDERS, Orders},
     kinds::{self, Manifest, Resource, Work},
     limits, manifest, report, retention,
@@ -150,8 +152,11 @@ impl Reconcile for Controller {
                 }
             }
         }
-        outcome?;
-        Ok(if works.is_empty() { After::Change } else { After::Delay(limits::RESYNC_PERIOD) })
+        // No watch reports a change of the cause in a pod.
+        let is_unhealthy = |status: &Value| items(status, "/workloads").any(|one| one["state"] != "Healthy");
+        let period =
+            if outcome?.iter().any(is_unhealthy) { limits::RETRY_PERIOD } else { limits::RESYNC_PERIOD };
+        Ok(if works.is_empty() { After::Change } else { After::Delay(period) })
     }
 }
 
@@ -192,7 +197,7 @@ impl Controller {
         let mut first: BTreeMap<String, (&Manifest, Option<String>)> = BTreeMap::new();
         let (mut statuses, mut applied) = (Vec::new(), BTreeSet::new());
         for work in works {
-            let mut problem = None;
+            let (mut problem, mut workloads) = (None, Vec::new());
             for one in &work.spec.manifests {
                 let id = one.id();
                 let why = match first.get(&id) {
@@ -222,9 +227,12 @@ impl Controller {
                         why
                     }
                 };
+                workloads.extend(self.health(one, &objects, why.is_none()).await);
                 problem = problem.or(why);
             }
-            statuses.push(status(work, problem.as_deref(), &objects));
+            let mut reported = status(work, problem.as_deref(), &objects);
+            reported["workloads"] = json!(workloads);
+            statuses.push(reported);
         }
         if !applied.is_empty() {
             self.applied.lock().insert(name.to_owned(), applied);
@@ -298,6 +306,21 @@ impl Controller {
             return Err(format!("{} is being recreated to change an immutable field", manifest.id()));
         }
         Err(chain(&error))
+    }
+
+    /// Returns the health of a manifest's object, if it is a workload and exists.
+    async fn health(
+        &self,
+        manifest: &Manifest,
+        objects: &Objects,
+        is_applied: bool,
+    ) -> Option<health::Health> {
+        if !health::is_workload(&manifest.of) {
+            return None;
+        }
+        let (_, object) = objects.get(&manifest.id())?;
+        let revision = if is_applied { manifest.revision.clone() } else { String::new() };
+        Some(health::Health { revision, ..health::read(&self.api, &manifest.of, object).await })
     }
 
     /// Updates each object's list of holding Placements. Objects with no holder left are deleted from the
@@ -436,7 +459,7 @@ fn status(work: &Work, problem: Option<&str>, objects: &Objects) -> Value {
     let entries: Vec<Value> =
         deployments.filter_map(|one| objects.get(&one.id())).map(|(_, one)| report::entry(one)).collect();
     json!({"observedGeneration": work.metadata.generation, "message": report::printable(problem.unwrap_or("")),
-        "deployments": entries})
+        "deployments": entries, "workloads": []})
 }
 
 fn fingerprint(manifest: &Manifest, object: &Value) -> u64 {

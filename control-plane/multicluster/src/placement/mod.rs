@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   Placement + objects --hub--> a Work for each member --member--> objects, applied server-side
-//!   status: the sum    <--hub--- status of the Work    <--member--- status of Deployments
+//!   status: the sum    <--hub--- status of the Work    <--member--- health of workloads
 //! ```
 //!
 //! No Work is created for the hub cluster itself. The original Deployment runs the hub's share of the
@@ -29,14 +29,16 @@
 //! | `manifest` | manifest rendering and overrides |
 //! | `holders` | which Placements keep an object in a member |
 //! | `retention` | which copies outlive the deletion or deselection of their source |
-//! | `report` | member status and its aggregation |
-//! | `plan` | the Works and the status of one Placement |
+//! | `health` | the health of one workload in one cluster |
+//! | `report` | replica counts and the aggregated status of a Deployment |
+//! | `plan`, `status` | the Works and the status of one Placement |
 //! | `hub`, `member` | the reads and writes |
 //! | `admission` | authorization of Placement writes |
 //! | `review` | rechecks of the author's permissions, and hub admission of rendered manifests |
 
 mod access;
 mod admission;
+mod health;
 mod holders;
 mod hub;
 mod kinds;
@@ -48,6 +50,7 @@ mod report;
 mod retention;
 mod review;
 mod shares;
+mod status;
 
 use std::sync::LazyLock;
 
@@ -91,16 +94,16 @@ impl Part for Placements {
 
     fn permissions(&self) -> Permissions {
         let verbs = ["get", "list", "watch", "create", "patch", "delete"];
-        on_resources(&verbs).allow(&["get", "list", "watch", "create", "patch"], "", &["namespaces"]).allow(
-            &["list", "patch"],
-            GROUP,
-            &["placements"],
-        )
+        on_resources(&verbs)
+            .allow(&["get", "list", "watch", "create", "patch"], "", &["namespaces"])
+            .allow(&["list"], "", &["pods"])
+            .allow(&["list", "patch"], GROUP, &["placements"])
     }
 
     fn hub_permissions(&self) -> Option<Permissions> {
         let permissions = on_resources(READ)
             .allow(&["get"], "", &["namespaces"])
+            .allow(&["list"], "", &["pods"])
             .allow(&["create"], "authorization.k8s.io", &["subjectaccessreviews"])
             .allow(READ, "apps", &["replicasets"])
             .allow(&["list"], "apps", &["controllerrevisions"])

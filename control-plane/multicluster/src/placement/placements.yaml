@@ -171,6 +171,16 @@ spec:
                       description: Its replicas by cluster.
                       type: object
                       additionalProperties: {type: integer, format: int32, minimum: 0}
+              health:
+                description: The health of each workload in each cluster, worst first.
+                type: array
+                items:
+                  type: object
+                  properties:
+                    workload: {description: The resource and name., type: string}
+                    cluster: {type: string}
+                    state: {type: string, enum: [Failing, Unknown, Progressing, Healthy]}
+                    message: {description: The cause., type: string}
               conditions:
                 type: array
                 x-kubernetes-list-type: map

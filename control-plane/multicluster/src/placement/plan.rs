@@ -10,13 +10,13 @@ use client::{
     placement::{LOCAL_REPLICAS, PLACED_BY},
 };
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::{Value, json};
 
 use super::{
+    health::Health,
     kinds::{
-        ClusterStatus, Manifest, ObjectSelector, Placement, Resource, Shares, Spec, State, Status, Strategy,
-        Work, WorkSpec, WorkloadStatus,
+        ClusterStatus, Manifest, ObjectSelector, Placement, Resource, Shares, Spec, Status, Strategy, Work,
+        WorkSpec, WorkloadStatus,
     },
     limits, manifest,
     report::{self, Counts},
@@ -64,6 +64,8 @@ pub(super) struct Sources {
     pub(super) refused: BTreeMap<(String, String), String>,
     /// The ReplicaSets of the Deployments.
     pub(super) sets: Vec<Value>,
+    /// The health of the workloads on the hub.
+    pub(super) health: Vec<Health>,
     pub(super) pod_security: String,
     pub(super) problems: Vec<String>,
 }
@@ -98,11 +100,11 @@ pub(super) struct PlacedDeployment {
     pub(super) shares: Shares,
     pub(super) wanted: i32,
     pub(super) sum: Counts,
-    has_volumes: bool,
+    pub(super) has_volumes: bool,
 }
 
 /// The objects whose copies must not change, by [`Manifest::id`].
-type Frozen = BTreeMap<String, Retention>;
+pub(super) type Frozen = BTreeMap<String, Retention>;
 
 /// The input to a plan.
 pub(super) struct Observed<'a> {
@@ -145,7 +147,7 @@ impl Observed<'_> {
         }
         for source in deployments() {
             let Some(placed) = plan.deployments.get_mut(source.name()) else { continue };
-            placed.sum = self.sum(source, &placed.shares, &plan.works);
+            placed.sum = self.sum(source, placed);
             plan.status.replicas += i64::from(placed.wanted);
             plan.status.ready_replicas += i64::from(placed.sum.ready);
             let workload = WorkloadStatus { name: source.name().to_owned(), shares: placed.shares.clone() };
@@ -162,16 +164,17 @@ impl Observed<'_> {
                 self.hub
             ));
         }
+        plan.status.health = self.health(&plan);
         let ready = self.ready(&plan, &frozen, &problems);
         plan.status.conditions = [Some(ready), self.failed_over(&plan)].into_iter().flatten().collect();
         plan
     }
 
-    fn is_deleted(&self) -> bool {
+    pub(super) fn is_deleted(&self) -> bool {
         self.placement.metadata.deletion_timestamp.is_some()
     }
 
-    fn most_are_lost(&self) -> bool {
+    pub(super) fn most_are_lost(&self) -> bool {
         shares::most_are_lost(self.clusters.iter().filter(|one| !one.is_healthy).count(), self.clusters.len())
     }
 
@@ -384,107 +387,9 @@ impl Observed<'_> {
         if let Some(one) = misdirected.filter(|_| old.is_some()) {
             return Err(format!("an override of {} is for the unknown cluster {}", source.id(), one.cluster));
         }
-        manifest::render(source, overrides, &cluster.name)
+        let rendered = manifest::render(source, overrides, &cluster.name)?;
+        Ok(Manifest { revision: manifest::revision(&rendered.object), ..rendered })
     }
-
-    /// Sums the replicas of all reachable clusters. They count as updated only once the member has applied
-    /// the current plan.
-    fn sum(&self, source: &Manifest, shares: &Shares, works: &BTreeMap<String, WorkSpec>) -> Counts {
-        let reported = self.clusters.iter().filter(|one| one.is_healthy).filter_map(|cluster| {
-            let counts =
-                Counts::reported_counts(cluster.work.as_ref()?, source.name(), *shares.get(&cluster.name)?);
-            Some(if has_applied(cluster, works) { counts } else { Counts { updated: 0, ..counts } })
-        });
-        reported.fold(Counts::local(&source.object, &self.sources.sets), Counts::plus)
-    }
-
-    fn ready(&self, plan: &Plan, frozen: &Frozen, problems: &[String]) -> Condition {
-        let not = |reason: &str, message: &str| self.condition("Ready", false, reason, message);
-        if let Some((id, why)) = frozen.first_key_value() {
-            let (reason, why) = match why {
-                Retention::Claims => {
-                    ("HasClaims", "has PersistentVolumeClaims and cannot be placed".to_owned())
-                }
-                Retention::Orphaned(why) => ("Orphaned", format!("was deleted on the hub, but {why}")),
-                Retention::Unknown(why) => ("NotPlaced", format!("is not withdrawn, because {why}")),
-            };
-            return not(reason, &format!("{id} {why}; members keep any existing copies unchanged"));
-        }
-        if self.is_deleted() {
-            return not("Deleting", "members keep their replicas until those of the hub are available");
-        }
-        if let Some(problem) = problems.first() {
-            return not("NotPlaced", problem);
-        }
-        if let Some(lost) = plan.status.clusters.iter().find(|one| one.state == State::Unreachable) {
-            return not("ClusterUnreachable", &format!("cluster {} is unreachable", lost.name));
-        }
-        for cluster in self.clusters.iter().filter(|one| one.is_healthy && plan.works.contains_key(&one.name))
-        {
-            if !has_applied(cluster, &plan.works) {
-                return not("Applying", &format!("cluster {} has not applied the objects yet", cluster.name));
-            }
-            let reported = cluster.work.as_ref().and_then(|work| work.status["message"].as_str());
-            if let Some(message) = reported.filter(|message| !message.is_empty()) {
-                return not("ApplyFailed", &format!("cluster {} reports: {message}", cluster.name));
-            }
-        }
-        match plan.deployments.iter().find(|(_, one)| !one.sum.is_complete(one.wanted)) {
-            Some((name, _)) => not(
-                "Progressing",
-                &format!("not all replicas of Deployment {name} are updated and available"),
-            ),
-            None => self.condition(
-                "Ready",
-                true,
-                "Placed",
-                "the objects are applied and their replicas are available",
-            ),
-        }
-    }
-
-    fn failed_over(&self, plan: &Plan) -> Option<Condition> {
-        self.placement.spec.failover?;
-        let replaced = plan.status.clusters.iter().filter(|one| shares::is_replaced(one.state));
-        let names = replaced.map(|one| one.name.as_str()).collect::<Vec<_>>().join(", ");
-        let pinned = plan.deployments.iter().find(|(_, one)| one.has_volumes);
-        let pinned = pinned.map(|(name, _)| format!("Deployment {name} has volumes and is never moved"));
-        let (holds, reason, message) =
-            if !names.is_empty() && plan.deployments.values().any(|one| !one.has_volumes) {
-                let but = pinned.map(|pinned| format!("; {pinned}")).unwrap_or_default();
-                (true, "ClusterLost", format!("other clusters run the replicas of {names}{but}"))
-            } else if self.most_are_lost() {
-                (
-                    false,
-                    "MostClustersUnreachable",
-                    "the hub itself may be partitioned, so failover is suspended".to_owned(),
-                )
-            } else if let Some(pinned) = pinned {
-                (false, "HasVolumes", pinned)
-            } else {
-                (false, "NotNeeded", "each cluster runs its assigned replicas".to_owned())
-            };
-        Some(self.condition("FailedOver", holds, reason, &message))
-    }
-
-    fn condition(&self, kind: &str, holds: bool, reason: &str, message: &str) -> Condition {
-        let status = if holds { "True" } else { "False" };
-        let mut known = self.placement.status.conditions.iter();
-        let since = known
-            .find(|one| one.type_ == kind && one.status == status)
-            .map(|one| json!(one.last_transition_time));
-        let condition = json!({"type": kind, "status": status, "reason": reason, "message": report::printable(message),
-            "observedGeneration": self.placement.metadata.generation,
-            "lastTransitionTime": since.unwrap_or_else(|| json!(client::clock::whole_seconds(self.now)))});
-        api::json::from_value(condition).expect("these are the fields of a condition")
-    }
-}
-
-fn has_applied(cluster: &Cluster, works: &BTreeMap<String, WorkSpec>) -> bool {
-    cluster
-        .work
-        .as_ref()
-        .is_some_and(|work| report::is_current(work) && works.get(&cluster.name) == Some(&work.spec))
 }
 
 #[cfg(test)]
@@ -563,6 +468,57 @@ mod tests {
             assert_eq!(reasons.join(" "), expected);
             let unchanged = WorkSpec { failed_over: lost == "c", ..settled["c"].clone() };
             assert_eq!(plan.works["c"], unchanged, "{expected}");
+        }
+    }
+
+    /// Plans the workload `web` with two replicas, which is placed in member `b` alone. The member has
+    /// applied the template `applied`, and reports `state` with this many available replicas.
+    fn reported(resource: &str, applied: &str, state: &str, available: i32, is_healthy: bool) -> Plan {
+        let objects = vec![source(resource, json!({"replicas": 2, "template": "new"}))];
+        let sources = &Sources { objects, ..Sources::default() };
+        let placement = json!({"metadata": {}, "spec": {"clusters": {"names": ["b"]}}});
+        let placement = &serde_json::from_value(placement).unwrap();
+        let plan = |work: Option<Arc<Work>>| {
+            let clusters = &[Cluster { name: "b".to_owned(), labels: None, is_healthy, work }];
+            Observed { placement, hub: "a", clusters, sources, now: Timestamp::UNIX_EPOCH }.plan()
+        };
+        let health = json!({"workload": format!("{resource}/web"), "state": state, "message": "why",
+            "revision": manifest::revision(&json!({"spec": {"template": applied}}))});
+        let counts = json!({"name": "web", "replicas": available, "updatedReplicas": available,
+            "readyReplicas": available, "availableReplicas": available});
+        let work = json!({"metadata": {"generation": 1}, "spec": plan(None).works["b"],
+            "status": {"observedGeneration": 1, "workloads": [health], "deployments": [counts]}});
+        plan(Some(Arc::new(serde_json::from_value(work).unwrap())))
+    }
+
+    #[test]
+    fn the_ready_condition_names_the_unhealthy_workload_and_its_cluster() {
+        for (state, expected) in [
+            ("Healthy", "Placed: the objects"),
+            ("Progressing", "Progressing: statefulsets.apps/web in cluster b: why"),
+            ("Failing", "Unhealthy: statefulsets.apps/web in cluster b: why"),
+        ] {
+            let plan = reported("statefulsets.apps", "new", state, 0, true);
+            let ready = &plan.status.conditions[0];
+            assert!(format!("{}: {}", ready.reason, ready.message).starts_with(expected), "{ready:?}");
+        }
+    }
+
+    #[test]
+    fn a_rollout_is_incomplete_while_a_member_may_run_an_earlier_version() {
+        // Each case is (template in the member, its available replicas, reachable, expected outdated
+        // replicas).
+        for (applied, available, is_healthy, expected) in [
+            ("new", 2, true, 0),
+            ("new", 0, true, 2),
+            ("old", 2, true, 2),
+            ("new", 2, false, 0),
+            ("old", 2, false, 2),
+        ] {
+            let sum =
+                reported("deployments.apps", applied, "Healthy", available, is_healthy).deployments["web"]
+                    .sum;
+            assert_eq!(sum.replicas - sum.updated, expected, "{applied} {available} {is_healthy}");
         }
     }
 

@@ -153,7 +153,7 @@ async fn admit(
 async fn dry_run(
     server: &dyn Server,
     user: &Author,
-    Manifest { of, object }: &Manifest,
+    Manifest { of, object, .. }: &Manifest,
 ) -> Result<(), Status> {
     let version = object["apiVersion"].as_str().and_then(|text| text.rsplit('/').next()).unwrap_or("");
     let target =

@@ -39,6 +39,7 @@ spec:
                     group: {type: string}
                     resource: {type: string}
                     object: {type: object, x-kubernetes-preserve-unknown-fields: true}
+                    revision: {description: A hash of the pod template., type: string}
           status:
             description: Written by the member.
             type: object
@@ -59,3 +60,14 @@ spec:
                     updatedReplicas: {type: integer, format: int32}
                     readyReplicas: {type: integer, format: int32}
                     availableReplicas: {type: integer, format: int32}
+              workloads:
+                description: The health of each workload that exists in the member.
+                type: array
+                maxItems: 200
+                items:
+                  type: object
+                  properties:
+                    workload: {type: string, maxLength: 600}
+                    state: {type: string, enum: [Failing, Progressing, Healthy]}
+                    message: {type: string, maxLength: 512}
+                    revision: {description: The revision of the applied manifest., type: string, maxLength: 64}
