@@ -194,6 +194,9 @@ pub(super) struct Manifest {
     /// A hash of the pod template. The member reports it once it has applied the manifest.
     #[serde(default)]
     pub(super) revision: String,
+    /// Whether the copy is withdrawn but has claims. The member keeps it, but does not create it again.
+    #[serde(default)]
+    pub(super) retired: bool,
 }
 
 pub(super) fn placements() -> GroupVersionResource {

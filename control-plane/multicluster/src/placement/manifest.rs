@@ -80,13 +80,23 @@ pub(super) fn has_volumes(deployment: &Value) -> bool {
 }
 
 /// Returns whether the object's pods mount PersistentVolumeClaims. The claim of an `ephemeral` volume does
-/// not count, because it is deleted with its pod.
+/// not count, because it is deleted with its pod. A `hostPath` that a Deployment writes to does, because the
+/// Deployment's replicas could otherwise move away from it.
 pub(super) fn has_claims(object: &Value) -> bool {
     let list = |path: &str| object.pointer(path).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     let paths =
         ["/spec/volumes", "/spec/template/spec/volumes", "/spec/jobTemplate/spec/template/spec/volumes"];
-    !list("/spec/volumeClaimTemplates").is_empty()
-        || paths.into_iter().flat_map(list).any(|volume| volume["persistentVolumeClaim"].is_object())
+    let is_written = |volume: &Value| {
+        let containers = ["/spec/template/spec/containers", "/spec/template/spec/initContainers"];
+        let mut mounts =
+            containers.into_iter().flat_map(list).flat_map(|one| api::pointer::items(one, "/volumeMounts"));
+        mounts.any(|mount| mount["name"] == volume["name"] && mount["readOnly"] != true)
+    };
+    let has_data = |volume: &Value| {
+        volume["persistentVolumeClaim"].is_object()
+            || (object["kind"] == "Deployment" && volume["hostPath"].is_object() && is_written(volume))
+    };
+    !list("/spec/volumeClaimTemplates").is_empty() || paths.into_iter().flat_map(list).any(has_data)
 }
 
 fn without_allocations(mut object: Value) -> Value {
@@ -153,7 +163,15 @@ mod tests {
     #[test]
     fn claims_are_found_in_every_kind_of_workload() {
         let pod = |kind: &str| json!({"spec": {"volumes": [{"name": "v", kind: {}}]}});
+        let on_host = |kind: &str, read_only: bool| {
+            let mut pod = pod("hostPath");
+            pod["spec"]["containers"] = json!([{"volumeMounts": [{"name": "v", "readOnly": read_only}]}]);
+            json!({"kind": kind, "spec": {"template": pod}})
+        };
         for (object, expected) in [
+            (on_host("Deployment", false), true),
+            (on_host("Deployment", true), false),
+            (on_host("DaemonSet", false), false),
             (pod("persistentVolumeClaim"), true),
             (json!({"spec": {"template": pod("persistentVolumeClaim")}}), true),
             (json!({"spec": {"jobTemplate": {"spec": {"template": pod("persistentVolumeClaim")}}}}), true),

@@ -276,6 +276,9 @@ impl Controller {
         let mut object = manifest::sanitized(&manifest.object);
         object["metadata"]["labels"][PLACED] = json!("true");
         let found = self.api.find::<Value>(&target).await.map_err(|error| chain(&error))?;
+        if manifest.retired && !found.as_ref().is_some_and(is_placed) {
+            return Ok(());
+        }
         let recorded = found.as_ref().map_or("", holders::current_annotation);
         if let Some(found) = &found {
             if !is_placed(found) && !orders.adopts(&manifest.id(), recorded) {
@@ -315,7 +318,8 @@ impl Controller {
         objects: &Objects,
         is_applied: bool,
     ) -> Option<health::Health> {
-        if !health::is_workload(&manifest.of) {
+        // The hub takes a missing entry for a retired object as proof that the object is gone.
+        if !health::is_workload(&manifest.of) && !manifest.retired {
             return None;
         }
         let (_, object) = objects.get(&manifest.id())?;

@@ -19,8 +19,8 @@
 //!    StatefulSet's own policy may delete its claims.
 //! 7. A missing Work has no effect, and a Work removes only objects that it has listed. The hub empties a
 //!    Work, and deletes it after the member has removed the objects.
-//! 8. A workload with claims is never sent to a member. Its existing copies and replica counts do not change,
-//!    and copies that have claims remain until the workload is deleted on the hub.
+//! 8. A workload with claims is sent only to clusters that the spec names, as an independent copy. No cluster
+//!    gives up a copy that has claims until the workload is deleted there or on the hub.
 //! 9. Members keep a deleted workload as long as the hub has its dependents.
 //!
 //! | Module | Responsibility |

@@ -43,6 +43,15 @@ impl Cluster {
     fn copy_of(&self, source: &Manifest) -> Option<&Manifest> {
         self.manifests().iter().find(|one| one.of == source.of && one.name() == source.name())
     }
+
+    /// Returns whether the member reports that its administrator has deleted or taken over a retired copy.
+    fn has_dropped(&self, copy: &Manifest) -> bool {
+        let is_absent = |work: &Work| {
+            // Members of version 0.1.0 report no workloads.
+            work.status["workloads"].is_array() && Health::reported(work, &copy.id()).is_none()
+        };
+        copy.retired && self.work.as_deref().is_some_and(|work| report::is_applied(work) && is_absent(work))
+    }
 }
 
 /// A Placement's source objects, as stored on the hub.
@@ -103,6 +112,14 @@ pub(super) struct PlacedDeployment {
     pub(super) has_volumes: bool,
 }
 
+impl PlacedDeployment {
+    /// Creates the assignment of a Deployment whose replicas never move.
+    fn fixed(shares: Shares) -> Self {
+        let wanted = shares.values().copied().fold(0, i32::saturating_add);
+        Self { shares, wanted, has_volumes: true, ..Self::default() }
+    }
+}
+
 /// The objects whose copies must not change, by [`Manifest::id`].
 pub(super) type Frozen = BTreeMap<String, Retention>;
 
@@ -122,12 +139,16 @@ impl Observed<'_> {
         plan.status.clusters = self.select(&mut problems);
         let deployments = || self.sources.objects.iter().filter(|one| one.of.is_deployments());
         let mut frozen = self.sources.retained.clone();
-        let with_claims = self.sources.objects.iter().filter(|one| self.has_claims(one));
-        frozen.extend(with_claims.map(|one| (one.id(), Retention::Claims)));
+        let mut with_claims = BTreeSet::new();
+        for source in self.sources.objects.iter().filter(|one| self.has_claims(one)) {
+            with_claims.insert(source.id());
+            frozen.extend((!self.has_consent(source)).then(|| (source.id(), Retention::Claims)));
+        }
         for source in deployments() {
-            let placed = match frozen.contains_key(&source.id()) {
-                true => self.freeze(source),
-                false => self.divide(source, &plan.status.clusters),
+            let placed = match (frozen.contains_key(&source.id()), with_claims.contains(&source.id())) {
+                (true, _) => self.freeze(source),
+                (false, true) => Some(self.pin(source, &plan.status.clusters)),
+                (false, false) => self.divide(source, &plan.status.clusters),
             };
             plan.deployments.extend(placed.map(|one| (source.name().to_owned(), one)));
         }
@@ -136,11 +157,14 @@ impl Observed<'_> {
             let is_selected = state.is_some();
             let has_share = plan.deployments.values().any(|one| one.shares.contains_key(&cluster.name));
             let must_keep = |copy: &Manifest| {
-                self.sources.retained.contains_key(&copy.id())
-                    || (frozen.contains_key(&copy.id()) && manifest::has_claims(&copy.object))
+                let has_data = with_claims.contains(&copy.id()) && manifest::has_claims(&copy.object);
+                (has_data || self.sources.retained.contains_key(&copy.id())) && !cluster.has_dropped(copy)
             };
             if is_selected || has_share || cluster.manifests().iter().any(must_keep) {
-                let mut work = self.build_work(cluster, &plan.deployments, &frozen, &mut problems);
+                let is_named = is_selected && self.is_named(&cluster.name);
+                let is_frozen = |id: &str| frozen.contains_key(id) || (with_claims.contains(id) && !is_named);
+                let mut work = self.build_work(cluster, &plan.deployments, &is_frozen, &mut problems);
+                self.retire(cluster, is_selected, &mut work);
                 work.failed_over = state.is_some_and(shares::is_replaced);
                 plan.works.insert(cluster.name.clone(), work);
             }
@@ -239,13 +263,58 @@ impl Observed<'_> {
             || rendered.any(|one| manifest::has_claims(&one.object))
     }
 
+    /// Returns whether the spec asks for an independent copy of this workload, by name, in named clusters.
+    fn has_consent(&self, source: &Manifest) -> bool {
+        let spec = &self.placement.spec;
+        let names_it =
+            |one: &ObjectSelector| one.of == source.of && one.name.as_deref() == Some(source.name());
+        // A Deployment stops on a hub that is not selected, and would leave its data behind.
+        let stays = !source.of.is_deployments() || self.is_named(self.hub);
+        let is_explicit = spec.clusters.names.is_some() && spec.objects.iter().any(names_it);
+        spec.strategy == Strategy::Copy && is_explicit && stays && !self.is_deleted()
+    }
+
+    fn is_named(&self, cluster: &str) -> bool {
+        self.placement.spec.clusters.names.iter().flatten().any(|name| name == cluster)
+    }
+
+    /// Returns the replica counts of a Deployment with claims that is placed with consent. No cluster gives
+    /// up replicas that may have data.
+    fn pin(&self, source: &Manifest, selected: &[ClusterStatus]) -> PlacedDeployment {
+        let mut shares = Shares::new();
+        for cluster in self.clusters {
+            let is_selected = selected.iter().any(|one| one.name == cluster.name);
+            let share = if cluster.name == self.hub || (is_selected && self.is_named(&cluster.name)) {
+                Some(replicas_of(source))
+            } else {
+                let stays = |copy: &&Manifest| is_selected || manifest::has_claims(&copy.object);
+                cluster
+                    .copy_of(source)
+                    .filter(stays)
+                    .filter(|copy| !cluster.has_dropped(copy))
+                    .map(replicas_of)
+            };
+            shares.extend(share.map(|share| (cluster.name.clone(), share)));
+        }
+        PlacedDeployment::fixed(shares)
+    }
+
+    /// Marks the withdrawn copies that have claims, and forgets those that the member no longer has.
+    fn retire(&self, cluster: &Cluster, is_selected: bool, work: &mut WorkSpec) {
+        work.manifests.retain_mut(|copy| {
+            let is_withdrawn = !is_selected
+                || self.sources.retained.get(&copy.id()) == Some(&Retention::Claims)
+                || (copy.of.is_deployments() && self.sources.deselected.contains(copy.name()));
+            let is_dropped = cluster.has_dropped(copy);
+            copy.retired = is_withdrawn && manifest::has_claims(&copy.object);
+            !is_dropped
+        });
+    }
+
     /// Returns the current replica counts of a Deployment with claims, or `None` if only the hub runs it.
     fn freeze(&self, source: &Manifest) -> Option<PlacedDeployment> {
         let (name, object) = (source.name(), &source.object);
-        let copy = |cluster: &Cluster| {
-            let replicas = cluster.copy_of(source)?.object["spec"]["replicas"].as_i64()?;
-            Some((cluster.name.clone(), i32::try_from(replicas).ok()?))
-        };
+        let copy = |cluster: &Cluster| Some((cluster.name.clone(), replicas_of(cluster.copy_of(source)?)));
         let sent: Shares = self.clusters.iter().filter_map(copy).collect();
         // A status entry alone may be forged.
         if sent.is_empty() && api::meta::annotation(object, PLACED_BY).is_none() {
@@ -260,6 +329,11 @@ impl Observed<'_> {
             }
         };
         shares.extend(sent);
+        for cluster in self.clusters {
+            if cluster.copy_of(source).is_some_and(|copy| cluster.has_dropped(copy)) {
+                shares.remove(&cluster.name);
+            }
+        }
         let mut members = shares.keys().filter(|name| *name != self.hub).peekable();
         members.peek()?;
         let may_have_data = members.any(|name| {
@@ -270,8 +344,7 @@ impl Observed<'_> {
         if !may_have_data && (self.is_deleted() || self.sources.deselected.contains(name)) {
             return self.divide(source, &[]);
         }
-        let wanted = shares.values().copied().fold(0, i32::saturating_add);
-        Some(PlacedDeployment { shares, wanted, sum: Counts::default(), has_volumes: true })
+        Some(PlacedDeployment::fixed(shares))
     }
 
     /// Divides a Deployment's replicas among the clusters. Returns `None` once the Deployment is no longer
@@ -279,8 +352,7 @@ impl Observed<'_> {
     fn divide(&self, source: &Manifest, selected: &[ClusterStatus]) -> Option<PlacedDeployment> {
         let Placement { spec, status, .. } = self.placement;
         let (name, object) = (source.name(), &source.object);
-        let replicas =
-            object["spec"]["replicas"].as_i64().and_then(|count| count.try_into().ok()).unwrap_or(1);
+        let replicas = replicas_of(source);
         let local = Counts::local(object, &self.sources.sets);
         let mut overridden =
             self.clusters.iter().filter_map(|one| manifest::render(source, &spec.overrides, &one.name).ok());
@@ -326,7 +398,7 @@ impl Observed<'_> {
         &self,
         cluster: &Cluster,
         deployments: &BTreeMap<String, PlacedDeployment>,
-        frozen: &Frozen,
+        is_frozen: &dyn Fn(&str) -> bool,
         problems: &mut Vec<String>,
     ) -> WorkSpec {
         let old = cluster.manifests();
@@ -347,7 +419,7 @@ impl Observed<'_> {
             // Keep the previous manifest of a Deployment that the spec no longer selects, because admission
             // has not checked that the current author may write that Deployment.
             let is_deselected = source.of.is_deployments() && self.sources.deselected.contains(source.name());
-            let next = if is_deselected || self.sources.is_unauthorized || frozen.contains_key(&source.id()) {
+            let next = if is_deselected || self.sources.is_unauthorized || is_frozen(&source.id()) {
                 kept()
             } else if let Some(why) = self.sources.refused.get(&(cluster.name.clone(), source.id())) {
                 problems.push(format!("the hub refuses {} for cluster {}: {why}", source.id(), cluster.name));
@@ -390,6 +462,10 @@ impl Observed<'_> {
         let rendered = manifest::render(source, overrides, &cluster.name)?;
         Ok(Manifest { revision: manifest::revision(&rendered.object), ..rendered })
     }
+}
+
+fn replicas_of(deployment: &Manifest) -> i32 {
+    deployment.object["spec"]["replicas"].as_i64().and_then(|count| count.try_into().ok()).unwrap_or(1)
 }
 
 #[cfg(test)]
@@ -605,7 +681,7 @@ mod tests {
         let state = match plan.works.get("b").map(|work| &work.manifests[..]) {
             None => "no Work",
             Some([]) => "absent",
-            Some(manifests) if manifests == [copy] => "unchanged",
+            Some([only]) if only.object == copy.object => "unchanged",
             Some(_) => "changed",
         };
         let shares =
@@ -666,6 +742,61 @@ mod tests {
                 outcome(deployments, none, &changes, &sources),
                 format!("HasClaims {cluster}1 {work}")
             );
+        }
+    }
+
+    /// Plans the workload `web` with claims, selected by name, in these named clusters. Member `b` has a copy
+    /// if `work` is not null. Returns the shares, and each member's copy with `!` if it is retired.
+    fn consented(resource: &str, names: &[&str], work: &Value) -> String {
+        let volumes = json!({"spec": {"volumes": [{"persistentVolumeClaim": {}}]}});
+        let web = source(resource, json!({"replicas": 1, "template": volumes}));
+        let selector = json!({"group": web.of.group, "resource": web.of.resource, "name": "web"});
+        let placement =
+            json!({"metadata": {}, "spec": {"objects": [selector], "clusters": {"names": names}}});
+        let cluster =
+            |name: &str| Cluster { name: name.to_owned(), labels: None, is_healthy: true, work: None };
+        let mut clusters = ["a", "b", "c"].map(cluster);
+        if !work.is_null() {
+            let copy = Manifest { retired: work["retired"] == true, ..web.clone() };
+            let workloads = Vec::from_iter((work["exists"] == true).then(|| json!({"workload": web.id()})));
+            let work = json!({"metadata": {"generation": 1}, "spec": {"manifests": [copy]},
+                "status": {"observedGeneration": 1, "message": "", "workloads": workloads}});
+            clusters[1].work = Some(Arc::new(serde_json::from_value(work).unwrap()));
+        }
+        let placement = &serde_json::from_value(placement).unwrap();
+        let sources = &Sources { objects: vec![web], ..Sources::default() };
+        let plan =
+            Observed { placement, hub: "a", clusters: &clusters, sources, now: Timestamp::UNIX_EPOCH }.plan();
+        let shares = plan.status.workloads.iter().flat_map(|one| &one.shares);
+        let mut words: Vec<String> = shares.map(|(name, share)| format!("{name}{share}")).collect();
+        for (name, work) in &plan.works {
+            words.extend(
+                work.manifests.iter().map(|one| format!("{name}{}", if one.retired { "!" } else { "" })),
+            );
+        }
+        words.join(" ")
+    }
+
+    #[test]
+    fn a_workload_with_claims_is_copied_to_named_clusters_and_stays_there() {
+        let (deployments, sets, none) = ("deployments.apps", "statefulsets.apps", &Value::Null);
+        let (running, retired) = (&json!({"exists": true}), &json!({"exists": true, "retired": true}));
+        let (starting, dropped) = (&json!({}), &json!({"retired": true}));
+        let rows: [(&str, &[&str], &Value, &str); 10] = [
+            (sets, &["a", "b"], none, "b"),
+            (deployments, &["a", "b"], none, "a1 b1 b"),
+            // The hub would give up its pod.
+            (deployments, &["b"], none, ""),
+            (sets, &["a", "c"], running, "b! c"),
+            (sets, &["a", "c"], starting, "b! c"),
+            (deployments, &["a", "c"], retired, "a1 b1 c1 b! c"),
+            (sets, &["a", "b"], retired, "b"),
+            (sets, &["a", "b"], dropped, "b"),
+            (sets, &["a", "c"], dropped, "c"),
+            (deployments, &["a", "c"], dropped, "a1 c1 c"),
+        ];
+        for (resource, names, work, expected) in rows {
+            assert_eq!(consented(resource, names, work), expected, "{resource} {names:?} {work}");
         }
     }
 

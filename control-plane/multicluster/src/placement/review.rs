@@ -174,7 +174,18 @@ fn pod_of(workload: &Manifest, uid: &str) -> Option<(Author, Manifest)> {
     let (object, resource) = (&workload.object, workload.of.to_string());
     let (_, pointer, owner, account) = WORKLOADS.into_iter().find(|row| row.0 == resource)?;
     let template = object.pointer(pointer).unwrap_or(&Value::Null);
-    let spec = template["spec"].as_object().cloned().unwrap_or_default();
+    let mut spec = template["spec"].as_object().cloned().unwrap_or_default();
+    // The StatefulSet controller adds these volumes. Without them, the pod's mounts are invalid.
+    if let Some(claims) = object["spec"]["volumeClaimTemplates"].as_array().filter(|_| owner == "StatefulSet")
+    {
+        let mut volumes = template["spec"]["volumes"].as_array().cloned().unwrap_or_default();
+        for name in claims.iter().map(meta::name) {
+            let claim = json!({"claimName": format!("{name}-{}-0", workload.name())});
+            volumes.retain(|volume| volume["name"] != name);
+            volumes.push(json!({"name": name, "persistentVolumeClaim": claim}));
+        }
+        spec.insert("volumes".to_owned(), volumes.into());
+    }
     let owner = json!({"apiVersion": object["apiVersion"], "kind": owner, "name": workload.name(), "uid": uid, "controller": true});
     let metadata = json!({
         "namespace": meta::namespace(object), "generateName": format!("{}-", workload.name()), "ownerReferences": [owner],
@@ -186,4 +197,21 @@ fn pod_of(workload: &Manifest, uid: &str) -> Option<(Author, Manifest)> {
         groups: service_account_groups("kube-system"),
     };
     Some((controller, Manifest::new(Resource::parse("pods"), pod)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_stateful_set_replaces_volumes_with_its_claims() {
+        let template = json!({"spec": {"volumes": [{"name": "data", "hostPath": {}}]}});
+        let object = json!({"spec": {"template": template, "jobTemplate": {"spec": {"template": template}},
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
+        for (resource, _, owner, _) in WORKLOADS {
+            let (_, pod) = pod_of(&Manifest::new(Resource::parse(resource), object.clone()), "1").unwrap();
+            let expected = if owner == "StatefulSet" { "persistentVolumeClaim" } else { "hostPath" };
+            assert!(pod.object["spec"]["volumes"][0][expected].is_object(), "{resource}");
+        }
+    }
 }

@@ -16,6 +16,10 @@ use super::{
     shares,
 };
 
+/// Completes a sentence about a workload that is not placed.
+const NEEDS_CONSENT: &str = "has data in volumes, so it is placed only by name, with the strategy Copy, and in the \
+                             clusters of spec.clusters.names (for a Deployment, including the hub)";
+
 impl Observed<'_> {
     /// Sums the replicas of a Deployment in all clusters.
     pub(super) fn sum(&self, source: &Manifest, placed: &PlacedDeployment) -> Counts {
@@ -88,11 +92,21 @@ impl Observed<'_> {
 
     pub(super) fn ready(&self, plan: &Plan, frozen: &Frozen, problems: &[String]) -> Condition {
         let not = |reason: &str, message: &str| self.condition("Ready", false, reason, message);
+        let is_retired = |one: &&Manifest| {
+            one.retired && frozen.get(&one.id()).is_none_or(|why| *why == Retention::Claims)
+        };
+        for (cluster, work) in &plan.works {
+            if let Some(copy) = work.manifests.iter().find(is_retired) {
+                let advice = "delete it there or on the hub";
+                return not(
+                    "HasClaims",
+                    &format!("cluster {cluster} keeps {}, which has data; {advice}", copy.id()),
+                );
+            }
+        }
         if let Some((id, why)) = frozen.first_key_value() {
             let (reason, why) = match why {
-                Retention::Claims => {
-                    ("HasClaims", "has PersistentVolumeClaims and cannot be placed".to_owned())
-                }
+                Retention::Claims => ("HasClaims", NEEDS_CONSENT.to_owned()),
                 Retention::Orphaned(why) => ("Orphaned", format!("was deleted on the hub, but {why}")),
                 Retention::Unknown(why) => ("NotPlaced", format!("is not withdrawn, because {why}")),
             };

@@ -40,6 +40,9 @@ spec:
                     resource: {type: string}
                     object: {type: object, x-kubernetes-preserve-unknown-fields: true}
                     revision: {description: A hash of the pod template., type: string}
+                    retired:
+                      description: Whether the member keeps its copy only until it is deleted there.
+                      type: boolean
           status:
             description: Written by the member.
             type: object
