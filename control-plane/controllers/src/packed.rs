@@ -50,6 +50,8 @@ pub(crate) struct Packed<K> {
     /// The metadata, without labels and annotations.
     pub(crate) metadata: ObjectMeta,
     pub(crate) replicas: Option<i32>,
+    /// The replicas that this cluster runs, if a Placement divides the Deployment among clusters.
+    pub(crate) share: Option<i32>,
     required_labels: Box<[(String, String)]>,
     encoded: Box<RawValue>,
     kind: PhantomData<fn() -> K>,
@@ -79,9 +81,10 @@ impl<'de, K: Workload> Deserialize<'de> for Packed<K> {
             api::json::trusted::from_str(encoded.get()).map_err(D::Error::custom)?;
         let (replicas, selector) = head.spec.map_or((None, None), |spec| (spec.replicas, spec.selector));
         let required_labels = selector.and_then(K::required_labels).into_iter().flatten().collect();
+        let share = client::placement::share(&head.metadata).map(|share| share.min(replicas.unwrap_or(1)));
         let mut metadata = ObjectMeta { labels: None, annotations: None, ..head.metadata };
         metadata.owner_references.iter_mut().for_each(Vec::shrink_to_fit);
-        Ok(Self { metadata, replicas, required_labels, encoded, kind: PhantomData })
+        Ok(Self { metadata, replicas, share, required_labels, encoded, kind: PhantomData })
     }
 }
 

@@ -88,7 +88,11 @@ pub(crate) fn start(context: &Context, _: &Options) {
         // counts.
         .watches(&controller.deployments, {
             let budgets = controller.budgets.clone();
-            move |change| affected_by_scaling(&budgets, change, |d: &Packed<Deployment>| d.replicas)
+            move |change| {
+                let by_share = affected_by_scaling(&budgets, change, |d: &Packed<Deployment>| d.share);
+                [by_share, affected_by_scaling(&budgets, change, |d: &Packed<Deployment>| d.replicas)]
+                    .concat()
+            }
         })
         .watches(&controller.replica_sets, {
             let budgets = controller.budgets.clone();
@@ -168,7 +172,9 @@ impl Reconcile for Controller {
         } else {
             self.report(&budget, &selected, needs_scale, &ages);
         }
-        let (status, recheck) = plan::plan(&budget, &selected, wanted, &ages, clock::now());
+        let local = self.local_budget(&budget, &selected);
+        let (status, recheck) =
+            plan::plan(local.as_ref().unwrap_or(&*budget), &selected, wanted, &ages, clock::now());
         if budget.status.as_ref() != Some(&status) {
             let changed = PodDisruptionBudget { status: Some(status), ..(*budget).clone() };
             self.client.update_status(&changed).await?;
@@ -199,6 +205,26 @@ impl Controller {
                 self.recorder.warning(pod, "NotDeleted", message);
             }
         }
+    }
+
+    /// Returns the budget with this cluster's part of `minAvailable`, if other clusters of a cluster set run
+    /// some of the replicas that it counts.
+    fn local_budget(&self, budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Option<PodDisruptionBudget> {
+        let min_available = budget.spec.as_ref()?.min_available.as_ref()?;
+        let sizes = |pod: &Arc<Pod>| {
+            let namespace = refs::namespace(budget);
+            let set = self.replica_sets.find(namespace, &refs::controller_of(&pod.metadata)?.name)?;
+            let deployment = self.deployments.find(namespace, &refs::controller_of(&set.metadata)?.name)?;
+            let total = deployment.replicas.unwrap_or(1);
+            Some((deployment.metadata.uid.clone(), (deployment.share.unwrap_or(total), total)))
+        };
+        let sizes: BTreeMap<Option<String>, (i32, i32)> = pods.iter().filter_map(sizes).collect();
+        let local = sizes.values().map(|size| size.0).fold(0, i32::saturating_add);
+        let total = sizes.values().map(|size| size.1).fold(0, i32::saturating_add);
+        let part = client::placement::local_min_available(min_available, local, total)?;
+        let mut budget = budget.clone();
+        budget.spec.as_mut()?.min_available = Some(IntOrString::Int(part));
+        Some(budget)
     }
 
     /// Returns the total desired replicas of the pods' controllers, or `None` if any is unknown. Ignores pods
@@ -247,7 +273,7 @@ impl Controller {
             }
             "Deployment" => {
                 let deployment = self.deployments.find(namespace, name)?;
-                of(deployment.metadata.uid.as_deref()?, deployment.replicas)
+                of(deployment.metadata.uid.as_deref()?, deployment.share.or(deployment.replicas))
             }
             "StatefulSet" => {
                 let set = self.stateful_sets.find(namespace, name)?;

@@ -58,6 +58,23 @@ async fn a_placed_deployment_runs_its_share_and_leaves_the_status_to_the_hub() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_disruption_budget_counts_only_the_share_of_a_placed_deployment() {
+    for mut budget in
+        [json!({"maxUnavailable": 1}), json!({"minAvailable": 5}), json!({"minAvailable": "80%"})]
+    {
+        let cluster = Cluster::with_web(6).await;
+        budget["selector"] = json!({});
+        cluster.add::<PodDisruptionBudget>("budget", budget).await;
+        cluster.patch(json!({"metadata": {"annotations": {client::placement::LOCAL_REPLICAS: "2"}}})).await;
+        let allows_one = async |c: &Cluster| {
+            let status = c.api::<PodDisruptionBudget>().get("budget").await.unwrap().status?;
+            (status.current_healthy == Some(2) && status.desired_healthy == Some(1)).then_some(())
+        };
+        cluster.wait("one of the two pods to be spared", allows_one).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_update_rolls_within_its_bounds_and_can_be_undone() {
     let cluster = Cluster::with_web(4).await;
     let watcher = cluster.watch_pods(|pods| {

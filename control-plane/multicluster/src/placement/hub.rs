@@ -36,7 +36,7 @@ use super::{
     limits, manifest,
     member::ENFORCE,
     plan::{Cluster, Observed, Plan, Sources},
-    report,
+    readers, report,
     retention::{self, Retention},
     review, shares,
 };
@@ -267,6 +267,7 @@ impl Controller {
         sources.retained = self.read_retained(&discovery, placement, clusters, &sources).await;
         self.read_deselected(key, placement, &mut sources).await?;
         self.read_deployments(key, &mut sources).await?;
+        sources.sampled = self.read_sampled(&key.namespace).await?;
         sources.health = self.read_health(&sources).await;
         let namespace = self.api.find::<Value>(&Target::new(kinds::namespaces(), "", &key.namespace)).await?;
         sources.pod_security =
@@ -411,6 +412,14 @@ impl Controller {
             }
         });
         Ok(())
+    }
+
+    /// Returns the names of the Deployments whose autoscaler needs a pod on the hub. The resync finds changes.
+    async fn read_sampled(&self, namespace: &str) -> Result<BTreeSet<String>, Error> {
+        let resource = GroupVersionResource::new("autoscaling", "v2", "horizontalpodautoscalers");
+        // Placement must also work on a hub that does not serve autoscalers.
+        let autoscalers = crate::ignore_not_found(self.api.list::<Value>(&resource, namespace, "").await)?;
+        Ok(autoscalers.iter().filter_map(readers::sampled_deployment).map(str::to_owned).collect())
     }
 
     /// Returns the health of the workloads on the hub itself.

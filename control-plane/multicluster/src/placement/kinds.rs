@@ -270,6 +270,10 @@ impl Manifest {
         api::meta::name(&self.object)
     }
 
+    pub(super) fn replicas(&self) -> i32 {
+        self.object["spec"]["replicas"].as_i64().and_then(|count| count.try_into().ok()).unwrap_or(1)
+    }
+
     /// Returns an ID that is unique within the namespace, such as `services/web`.
     pub(super) fn id(&self) -> String {
         format!("{}/{}", self.of, self.name())

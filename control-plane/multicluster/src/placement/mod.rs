@@ -29,6 +29,7 @@
 //! | `manifest` | manifest rendering and overrides |
 //! | `holders` | which Placements keep an object in a member |
 //! | `retention` | which copies outlive the deletion or deselection of their source |
+//! | `readers` | disruption budgets and autoscalers of divided Deployments |
 //! | `health` | the health of one workload in one cluster |
 //! | `report` | replica counts and the aggregated status of a Deployment |
 //! | `plan`, `status` | the Works and the status of one Placement |
@@ -46,6 +47,7 @@ mod limits;
 mod manifest;
 mod member;
 mod plan;
+mod readers;
 mod report;
 mod retention;
 mod review;
@@ -107,6 +109,7 @@ impl Part for Placements {
             .allow(&["create"], "authorization.k8s.io", &["subjectaccessreviews"])
             .allow(READ, "apps", &["replicasets"])
             .allow(&["list"], "apps", &["controllerrevisions"])
+            .allow(&["list"], "autoscaling", &["horizontalpodautoscalers"])
             .allow(&["list"], "batch", &["jobs"])
             .allow(&["patch"], "apps", &["deployments", "deployments/status"])
             .allow(READ, GROUP, &["placements", "works"])

@@ -18,7 +18,7 @@ use super::{
         ClusterStatus, Manifest, ObjectSelector, Placement, Resource, Shares, Spec, Status, Strategy, Work,
         WorkSpec, WorkloadStatus,
     },
-    limits, manifest,
+    limits, manifest, readers,
     report::{self, Counts},
     retention::Retention,
     shares::{self, Workload},
@@ -73,6 +73,8 @@ pub(super) struct Sources {
     pub(super) refused: BTreeMap<(String, String), String>,
     /// The ReplicaSets of the Deployments.
     pub(super) sets: Vec<Value>,
+    /// The names of the Deployments whose autoscaler measures their pods on the hub.
+    pub(super) sampled: BTreeSet<String>,
     /// The health of the workloads on the hub.
     pub(super) health: Vec<Health>,
     pub(super) pod_security: String,
@@ -285,14 +287,14 @@ impl Observed<'_> {
         for cluster in self.clusters {
             let is_selected = selected.iter().any(|one| one.name == cluster.name);
             let share = if cluster.name == self.hub || (is_selected && self.is_named(&cluster.name)) {
-                Some(replicas_of(source))
+                Some(source.replicas())
             } else {
                 let stays = |copy: &&Manifest| is_selected || manifest::has_claims(&copy.object);
                 cluster
                     .copy_of(source)
                     .filter(stays)
                     .filter(|copy| !cluster.has_dropped(copy))
-                    .map(replicas_of)
+                    .map(Manifest::replicas)
             };
             shares.extend(share.map(|share| (cluster.name.clone(), share)));
         }
@@ -314,7 +316,7 @@ impl Observed<'_> {
     /// Returns the current replica counts of a Deployment with claims, or `None` if only the hub runs it.
     fn freeze(&self, source: &Manifest) -> Option<PlacedDeployment> {
         let (name, object) = (source.name(), &source.object);
-        let copy = |cluster: &Cluster| Some((cluster.name.clone(), replicas_of(cluster.copy_of(source)?)));
+        let copy = |cluster: &Cluster| Some((cluster.name.clone(), cluster.copy_of(source)?.replicas()));
         let sent: Shares = self.clusters.iter().filter_map(copy).collect();
         // A status entry alone may be forged.
         if sent.is_empty() && api::meta::annotation(object, PLACED_BY).is_none() {
@@ -352,7 +354,7 @@ impl Observed<'_> {
     fn divide(&self, source: &Manifest, selected: &[ClusterStatus]) -> Option<PlacedDeployment> {
         let Placement { spec, status, .. } = self.placement;
         let (name, object) = (source.name(), &source.object);
-        let replicas = replicas_of(source);
+        let replicas = source.replicas();
         let local = Counts::local(object, &self.sources.sets);
         let mut overridden =
             self.clusters.iter().filter_map(|one| manifest::render(source, &spec.overrides, &one.name).ok());
@@ -385,7 +387,11 @@ impl Observed<'_> {
         let workload = Workload { replicas, has_volumes, previous: &previous, available: &available };
         let weights = selected.iter().filter_map(|one| Some((one.name.clone(), one.weight?))).collect();
         let in_force = Spec { strategy: spec.strategy, weights, ..Spec::default() };
-        let shares = shares::plan(&in_force, selected, self.hub, &workload);
+        let mut shares = shares::plan(&in_force, selected, self.hub, &workload);
+        if self.sources.sampled.contains(name) && replicas > 0 && !has_volumes {
+            let share = shares.entry(self.hub.to_owned()).or_default();
+            *share = (*share).max(1);
+        }
         let copies = if spec.strategy == Strategy::Copy { selected.len().max(1) } else { 1 };
         let wanted = replicas.saturating_mul(copies.try_into().unwrap_or(i32::MAX));
         let is_back = selected.is_empty() && shares.keys().all(|name| name == self.hub);
@@ -425,7 +431,14 @@ impl Observed<'_> {
                 problems.push(format!("the hub refuses {} for cluster {}: {why}", source.id(), cluster.name));
                 kept()
             } else {
-                self.render(source, cluster).map_err(|why| problems.push(why)).ok().or_else(kept)
+                let mut rendered = self.render(source, cluster).map_err(|why| problems.push(why)).ok();
+                // An override of `minAvailable` is already for this member alone.
+                if let Some(copy) = &mut rendered
+                    && copy.object["spec"]["minAvailable"] == source.object["spec"]["minAvailable"]
+                {
+                    readers::divide_budget(copy, &cluster.name, &self.sources.objects, deployments);
+                }
+                rendered.or_else(kept)
             };
             bytes += next.as_ref().map_or(0, size);
             manifests.extend(next);
@@ -462,10 +475,6 @@ impl Observed<'_> {
         let rendered = manifest::render(source, overrides, &cluster.name)?;
         Ok(Manifest { revision: manifest::revision(&rendered.object), ..rendered })
     }
-}
-
-fn replicas_of(deployment: &Manifest) -> i32 {
-    deployment.object["spec"]["replicas"].as_i64().and_then(|count| count.try_into().ok()).unwrap_or(1)
 }
 
 #[cfg(test)]
@@ -595,6 +604,15 @@ mod tests {
                 reported("deployments.apps", applied, "Healthy", available, is_healthy).deployments["web"]
                     .sum;
             assert_eq!(sum.replicas - sum.updated, expected, "{applied} {available} {is_healthy}");
+        }
+    }
+
+    #[test]
+    fn the_hub_keeps_a_replica_for_an_autoscaler() {
+        let changes = json!({"spec": {"clusters": {"names": ["b", "c"]}}, "status": null});
+        let sampled = Sources { sampled: ["web".to_owned()].into(), ..sources() };
+        for (sources, expected) in [(sources(), None), (sampled, Some(&1))] {
+            assert_eq!(replan(changes.clone(), &sources, "").deployments["web"].shares.get("a"), expected);
         }
     }
 
