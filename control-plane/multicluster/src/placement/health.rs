@@ -26,6 +26,9 @@ pub(super) struct Health {
     pub(super) message: String,
     /// The revision of the manifest that the member has applied, or empty.
     pub(super) revision: String,
+    /// The number of a Deployment's replicas that fit in the cluster, if others do not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) capacity: Option<i32>,
 }
 
 impl Health {
@@ -69,7 +72,19 @@ fn assess(of: &Resource, object: &Value, pods: &[Value], now: Timestamp) -> Heal
         (None, None) => (HealthState::Healthy, String::new()),
     };
     let (workload, message) = (format!("{of}/{}", meta::name(object)), report::printable(&message));
-    Health { workload, state, message, ..Health::default() }
+    let capacity = if of.is_deployments() { capacity(object, pods, now) } else { None };
+    Health { workload, state, message, capacity, ..Health::default() }
+}
+
+/// Returns the number of scheduled replicas, if the scheduler or a quota has been refusing others.
+fn capacity(deployment: &Value, pods: &[Value], now: Timestamp) -> Option<i32> {
+    let is_over_quota = condition(deployment, "ReplicaFailure", "True")
+        .is_some_and(|one| describe(one).contains("exceeded quota") && has_lasted(one, now));
+    let active = || pods.iter().filter(|pod| !meta::is_terminating(pod));
+    let is_full = is_over_quota || active().any(|pod| unschedulable(pod, now).is_some());
+    let pending = active().filter(|pod| condition(pod, "PodScheduled", "False").is_some()).count();
+    let present = usize::try_from(deployment["status"]["replicas"].as_i64().unwrap_or(0)).ok()?;
+    i32::try_from(present.saturating_sub(pending)).ok().filter(|_| is_full)
 }
 
 /// Describes how the status of a workload with replicas falls short of its spec.
@@ -169,6 +184,26 @@ mod tests {
     fn pending(since: &str) -> Value {
         json!({"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable",
             "lastTransitionTime": format!("1970-01-01T00:{since}Z")}]})
+    }
+
+    #[test]
+    fn only_the_scheduler_and_quotas_limit_the_capacity() {
+        let refused = |message: &str| json!({"status": {"replicas": 1, "conditions": [{"type": "ReplicaFailure", "status": "True", "message": message}]}});
+        let (recent, lasting) = (pending("09:59"), pending("00:00"));
+        let rows = [
+            (json!({}), vec![&recent], None),
+            (json!({}), vec![&lasting], Some(1)),
+            (json!({}), vec![&recent, &lasting], Some(0)),
+            (refused("forbidden: exceeded quota: pods"), vec![], Some(1)),
+            (refused("denied by a policy"), vec![], None),
+        ];
+        for (changes, pods, expected) in rows {
+            assert_eq!(
+                assessed("deployments.apps", &changes, &pods).capacity,
+                expected,
+                "{changes} {pods:?}"
+            );
+        }
     }
 
     #[test]

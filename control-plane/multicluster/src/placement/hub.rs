@@ -466,7 +466,10 @@ impl Controller {
                 );
             }
         }
-        for workload in status.workloads.iter().filter(|one| !old.workloads.contains(one)) {
+        for workload in &status.workloads {
+            if old.workloads.iter().any(|one| one.name == workload.name && one.shares == workload.shares) {
+                continue;
+            }
             let shares: Vec<String> =
                 workload.shares.iter().map(|(name, share)| format!("{name}={share}")).collect();
             let message = format!("Replicas of Deployment {}: {}", workload.name, shares.join(" "));

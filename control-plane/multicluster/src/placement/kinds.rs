@@ -128,6 +128,8 @@ pub(super) enum HealthState {
     Unknown,
     #[default]
     Progressing,
+    /// Other clusters run the replicas that do not fit in this one.
+    NoCapacity,
     Healthy,
 }
 
@@ -160,6 +162,19 @@ pub(super) enum State {
 pub(super) struct WorkloadStatus {
     pub(super) name: String,
     pub(super) shares: Shares,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) capacity: Vec<Capacity>,
+}
+
+/// The number of a Deployment's replicas that fit in a cluster, if that is less than its share.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Capacity {
+    pub(super) cluster: String,
+    pub(super) replicas: i32,
+    /// Why more replicas do not fit.
+    pub(super) message: String,
+    /// When the shortage was last confirmed.
+    pub(super) since: Time,
 }
 
 /// The desired state of one Placement in one member.

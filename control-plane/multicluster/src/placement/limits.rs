@@ -22,6 +22,12 @@ pub(super) const MESSAGE_CHARS_MAX: usize = 512;
 pub(super) const PODS_MAX: u32 = 500;
 /// How long a pod must be unschedulable to count as failing. Binding a volume or preempting a pod takes less.
 pub(super) const PENDING_SECONDS_MIN: i64 = 10;
+/// How long a cluster without capacity keeps a reduced share before the next trial. A trial briefly adds
+/// pending pods.
+pub(super) const CAPACITY_HOLD_SECONDS: i64 = 120;
+/// Duration of a trial. It exceeds [`PENDING_SECONDS_MIN`] plus [`RETRY_PERIOD`] on the hub and in the
+/// member.
+pub(super) const CAPACITY_TRIAL_SECONDS: i64 = 30;
 /// Maximum entries in `status.health`, which limits it to about 200 KiB. The healthiest are omitted.
 pub(super) const HEALTH_ENTRIES_MAX: usize = 256;
 /// How long changes are batched before a reconcile. Also limits the load from a member's status updates.

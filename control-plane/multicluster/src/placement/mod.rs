@@ -26,6 +26,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `shares` | replica division and failover timers |
+//! | `capacity` | limits for clusters that cannot run their share |
 //! | `manifest` | manifest rendering and overrides |
 //! | `holders` | which Placements keep an object in a member |
 //! | `retention` | which copies outlive the deletion or deselection of their source |
@@ -39,6 +40,7 @@
 
 mod access;
 mod admission;
+mod capacity;
 mod health;
 mod holders;
 mod hub;

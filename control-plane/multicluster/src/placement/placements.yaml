@@ -171,6 +171,17 @@ spec:
                       description: Its replicas by cluster.
                       type: object
                       additionalProperties: {type: integer, format: int32, minimum: 0}
+                    capacity:
+                      description: The clusters that cannot run their share, and the replicas that fit there.
+                      type: array
+                      items:
+                        type: object
+                        required: [cluster, replicas, message, since]
+                        properties:
+                          cluster: {type: string}
+                          replicas: {type: integer, format: int32, minimum: 0}
+                          message: {type: string}
+                          since: {description: When the shortage was last confirmed., type: string, format: date-time}
               health:
                 description: The health of each workload in each cluster, worst first.
                 type: array
@@ -179,7 +190,7 @@ spec:
                   properties:
                     workload: {description: The resource and name., type: string}
                     cluster: {type: string}
-                    state: {type: string, enum: [Failing, Unknown, Progressing, Healthy]}
+                    state: {type: string, enum: [Failing, Unknown, Progressing, NoCapacity, Healthy]}
                     message: {description: The cause., type: string}
               conditions:
                 type: array

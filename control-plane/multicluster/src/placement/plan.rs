@@ -13,10 +13,11 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{
+    capacity,
     health::Health,
     kinds::{
-        ClusterStatus, Manifest, ObjectSelector, Placement, Resource, Shares, Spec, Status, Strategy, Work,
-        WorkSpec, WorkloadStatus,
+        Capacity, ClusterStatus, Manifest, ObjectSelector, Placement, Resource, Shares, Spec, Status,
+        Strategy, Work, WorkSpec, WorkloadStatus,
     },
     limits, manifest, readers,
     report::{self, Counts},
@@ -112,6 +113,7 @@ pub(super) struct PlacedDeployment {
     pub(super) wanted: i32,
     pub(super) sum: Counts,
     pub(super) has_volumes: bool,
+    pub(super) capacity: Vec<Capacity>,
 }
 
 impl PlacedDeployment {
@@ -176,8 +178,8 @@ impl Observed<'_> {
             placed.sum = self.sum(source, placed);
             plan.status.replicas += i64::from(placed.wanted);
             plan.status.ready_replicas += i64::from(placed.sum.ready);
-            let workload = WorkloadStatus { name: source.name().to_owned(), shares: placed.shares.clone() };
-            plan.status.workloads.push(workload);
+            let (shares, capacity) = (placed.shares.clone(), placed.capacity.clone());
+            plan.status.workloads.push(WorkloadStatus { name: source.name().to_owned(), shares, capacity });
         }
         // A Deployment that is recreated after an orphaning deletion continues with its previous shares.
         let is_retained = |one: &&WorkloadStatus| {
@@ -384,10 +386,24 @@ impl Observed<'_> {
             }
         }
         let selected = if self.sources.deselected.contains(name) { &[] } else { selected };
-        let workload = Workload { replicas, has_volumes, previous: &previous, available: &available };
+        let can_move = spec.strategy == Strategy::Divide && !has_volumes && !selected.is_empty();
+        let capacity = if can_move { self.capacity(source, &previous) } else { Vec::new() };
+        let workload = Workload {
+            replicas,
+            has_volumes,
+            previous: &previous,
+            available: &available,
+            capacity: &capacity,
+        };
         let weights = selected.iter().filter_map(|one| Some((one.name.clone(), one.weight?))).collect();
         let in_force = Spec { strategy: spec.strategy, weights, ..Spec::default() };
         let mut shares = shares::plan(&in_force, selected, self.hub, &workload);
+        for limit in capacity.iter().filter(|one| capacity::is_on_trial(one, self.now)) {
+            let full = shares::plan(&in_force, selected, self.hub, &Workload { capacity: &[], ..workload });
+            if let Some((share, full)) = shares.get_mut(&limit.cluster).zip(full.get(&limit.cluster)) {
+                *share = (*share).max(*full);
+            }
+        }
         if self.sources.sampled.contains(name) && replicas > 0 && !has_volumes {
             let share = shares.entry(self.hub.to_owned()).or_default();
             *share = (*share).max(1);
@@ -395,7 +411,19 @@ impl Observed<'_> {
         let copies = if spec.strategy == Strategy::Copy { selected.len().max(1) } else { 1 };
         let wanted = replicas.saturating_mul(copies.try_into().unwrap_or(i32::MAX));
         let is_back = selected.is_empty() && shares.keys().all(|name| name == self.hub);
-        (!is_back).then(|| PlacedDeployment { shares, wanted, sum: Counts::default(), has_volumes })
+        (!is_back).then(|| PlacedDeployment { shares, wanted, sum: Counts::default(), has_volumes, capacity })
+    }
+
+    /// Returns the limits of the clusters that cannot run their `previous` share of a Deployment.
+    fn capacity(&self, source: &Manifest, previous: &Shares) -> Vec<Capacity> {
+        let status = self.placement.status.workloads.iter().find(|one| one.name == source.name());
+        let next = |cluster: &Cluster| {
+            let known = status.and_then(|one| one.capacity.iter().find(|one| one.cluster == cluster.name));
+            let is_current = cluster.is_healthy && cluster.work.as_deref().is_none_or(report::is_current);
+            let health = self.report(source, cluster).filter(|_| is_current);
+            capacity::step(known, &cluster.name, *previous.get(&cluster.name)?, health, self.now)
+        };
+        self.clusters.iter().filter_map(next).collect()
     }
 
     /// Builds a member's Work. Objects that cannot be rendered keep their previous manifest, so that a
@@ -613,6 +641,17 @@ mod tests {
         let sampled = Sources { sampled: ["web".to_owned()].into(), ..sources() };
         for (sources, expected) in [(sources(), None), (sampled, Some(&1))] {
             assert_eq!(replan(changes.clone(), &sources, "").deployments["web"].shares.get("a"), expected);
+        }
+    }
+
+    #[test]
+    fn a_limited_cluster_gets_its_share_on_trial_while_the_others_cover_for_it() {
+        for (since, expected) in [(0, [3, 0, 3]), (-limits::CAPACITY_HOLD_SECONDS, [3, 2, 3])] {
+            let since = client::clock::whole_seconds(Timestamp::from_second(since).unwrap());
+            let limit = json!({"cluster": "b", "replicas": 0, "message": "full", "since": since});
+            let workload = json!({"name": "web", "shares": {"a": 3, "b": 0, "c": 3}, "capacity": [limit]});
+            let plan = replan(json!({"status": {"workloads": [workload]}}), &sources(), "");
+            assert_eq!(Vec::from_iter(plan.deployments["web"].shares.values().copied()), expected);
         }
     }
 

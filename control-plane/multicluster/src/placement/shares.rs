@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use client::clock::whole_seconds;
 use jiff::Timestamp;
 
-use super::kinds::{ClusterStatus, Failover, Shares, Spec, State, Strategy};
+use super::kinds::{Capacity, ClusterStatus, Failover, Shares, Spec, State, Strategy};
 
 /// The planning input for one Deployment.
 pub(super) struct Workload<'a> {
@@ -15,6 +15,8 @@ pub(super) struct Workload<'a> {
     pub(super) previous: &'a Shares,
     /// Available replicas in the reachable clusters that have applied the last plan.
     pub(super) available: &'a Shares,
+    /// The clusters that cannot run their share.
+    pub(super) capacity: &'a [Capacity],
 }
 
 /// Returns whether more than half of the clusters appear lost, which suggests that the hub itself is
@@ -109,8 +111,25 @@ fn targets(
     }
     let mut shares = divide(workload.replicas, &weights);
     weights.retain(|name, _| !replaced(name));
-    shares.extend(divide(workload.replicas, &weights));
+    shares.extend(divide_within(workload.replicas, &weights, workload.capacity));
     shares
+}
+
+/// Like [`divide`], but the other clusters divide the replicas that do not fit in a cluster. If all clusters
+/// are full, the limits are ignored, so that the missing replicas stay pending where they belong.
+fn divide_within(replicas: i32, weights: &BTreeMap<&str, u16>, capacity: &[Capacity]) -> Shares {
+    let (mut open, mut shares) = (weights.clone(), Shares::new());
+    while !open.is_empty() {
+        let rest = divide(replicas - shares.values().sum::<i32>(), &open);
+        let exceeds = |one: &&Capacity| rest.get(&one.cluster).is_some_and(|share| *share > one.replicas);
+        let Some(full) = capacity.iter().find(exceeds) else {
+            shares.extend(rest);
+            return shares;
+        };
+        open.remove(full.cluster.as_str());
+        shares.insert(full.cluster.clone(), full.replicas);
+    }
+    divide(replicas, weights)
 }
 
 /// Apportions replicas by the D'Hondt method, so that no share shrinks when the total grows or a cluster is
@@ -200,6 +219,7 @@ mod tests {
                 has_volumes,
                 previous: &shares(previous),
                 available: &shares(available),
+                capacity: &[],
             };
             assert_eq!(
                 plan(&divided(weights), &clusters(selected), "a", &workload),
@@ -210,10 +230,39 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_without_capacity_gives_up_what_does_not_fit() {
+        // Each case is (weights, replicas that fit, previous shares, available replicas, expected shares).
+        for (weights, fit, previous, available, expected) in [
+            ("", "b0", "a2 b2 c2", "a2 c2", "a3 b2 c3"),
+            ("", "b0", "a3 b2 c3", "a3 c3", "a3 b0 c3"),
+            ("", "b0 c1", "a5 b0 c1", "a5 c1", "a5 b0 c1"),
+            ("c0", "a1 b1", "a1 b1 c4", "a1 b1 c4", "a1 b1 c4"),
+            ("", "a1 b1 c1", "a2 b2 c2", "a1 b1 c1", "a2 b2 c2"),
+        ] {
+            let since = whole_seconds(Timestamp::UNIX_EPOCH);
+            let limit = |(cluster, replicas)| Capacity {
+                cluster,
+                replicas,
+                message: String::new(),
+                since: since.clone(),
+            };
+            let capacity: Vec<Capacity> = shares(fit).into_iter().map(limit).collect();
+            let (previous, available) = (&shares(previous), &shares(available));
+            let workload =
+                Workload { replicas: 6, has_volumes: false, previous, available, capacity: &capacity };
+            assert_eq!(
+                plan(&divided(weights), &clusters("a b c"), "a", &workload),
+                shares(expected),
+                "{fit}"
+            );
+        }
+    }
+
+    #[test]
     fn copies_are_whole_and_the_hub_waits_for_them() {
         for (available, expected) in [("a3 b3", "a3 b3 c3"), ("a3 b3 c3", "b3 c3")] {
             let (previous, available) = (&shares("a3 b3 c3"), &shares(available));
-            let workload = Workload { replicas: 3, has_volumes: false, previous, available };
+            let workload = Workload { replicas: 3, has_volumes: false, previous, available, capacity: &[] };
             assert_eq!(plan(&Spec::default(), &clusters("b c"), "a", &workload), shares(expected));
         }
     }
@@ -262,7 +311,7 @@ mod tests {
                 &spec,
                 &states,
                 "a",
-                &Workload { replicas, has_volumes, previous: &none, available: &none },
+                &Workload { replicas, has_volumes, previous: &none, available: &none, capacity: &[] },
             );
             let (mut assigned, mut running) = (home.clone(), home.clone());
             let mut healthy = vec![true; states.len()];
@@ -282,7 +331,13 @@ mod tests {
                         available.insert(cluster.name.clone(), *pods);
                     }
                 }
-                let workload = Workload { replicas, has_volumes, previous: &assigned, available: &available };
+                let workload = Workload {
+                    replicas,
+                    has_volumes,
+                    previous: &assigned,
+                    available: &available,
+                    capacity: &[],
+                };
                 let next = plan(&spec, &states, "a", &workload);
                 let at = format!("seed {seed}, second {second}: {assigned:?} to {next:?}, {available:?}");
                 let serving = |shares: &Shares| {

@@ -25,8 +25,8 @@ impl Observed<'_> {
     pub(super) fn sum(&self, source: &Manifest, placed: &PlacedDeployment) -> Counts {
         let members = self.clusters.iter().filter(|one| one.name != self.hub);
         let counts = members.map(|cluster| self.counts(source, placed, cluster));
-        let share = placed.shares.get(self.hub).copied().unwrap_or(0);
-        counts.fold(padded(Counts::local(&source.object, &self.sources.sets), share), Counts::plus)
+        counts
+            .fold(expected(Counts::local(&source.object, &self.sources.sets), placed, self.hub), Counts::plus)
     }
 
     /// Returns the replicas of a Deployment in a member. They count as updated only if the member has applied
@@ -40,9 +40,9 @@ impl Observed<'_> {
         let work = cluster.work.as_deref().filter(|_| cluster.is_healthy);
         let counts = work.map(|work| Counts::reported_counts(work, source.name(), share)).unwrap_or_default();
         match (is_updated, cluster.is_healthy) {
-            (true, true) => padded(counts, share),
+            (true, true) => expected(counts, placed, &cluster.name),
             (true, false) => counts,
-            (false, _) => padded(Counts { updated: 0, ..counts }, share),
+            (false, _) => Counts { updated: 0, replicas: counts.replicas.max(share), ..counts },
         }
     }
 
@@ -60,6 +60,7 @@ impl Observed<'_> {
         let mut all = Vec::new();
         for source in self.sources.objects.iter().filter(|one| health::is_workload(&one.of)) {
             let placed = plan.deployments.get(source.name()).filter(|_| source.of.is_deployments());
+            let is_covered = placed.is_some_and(|one| one.sum.is_complete(one.wanted));
             for cluster in self.clusters {
                 let runs = match (placed, plan.works.get(&cluster.name)) {
                     (Some(placed), _) => placed.shares.contains_key(&cluster.name),
@@ -70,9 +71,15 @@ impl Observed<'_> {
                 if !runs {
                     continue;
                 }
+                let limit =
+                    placed.and_then(|one| one.capacity.iter().find(|one| one.cluster == cluster.name));
+                let limit = limit.map(|one| format!("only {} replicas fit: {}", one.replicas, one.message));
                 let (state, message) = match self.report(source, cluster) {
                     _ if !cluster.is_healthy => {
                         (HealthState::Unknown, "the cluster is unreachable".to_owned())
+                    }
+                    _ if limit.is_some() && is_covered => {
+                        (HealthState::NoCapacity, limit.unwrap_or_default())
                     }
                     None => (HealthState::Progressing, "the cluster has not reported it yet".to_owned()),
                     Some(health) => (health.state, report::printable(&health.message)),
@@ -136,7 +143,9 @@ impl Observed<'_> {
                 workload.strip_prefix("deployments.apps/").and_then(|name| plan.deployments.get(name));
             let is_covered = placed.is_some_and(|one| one.sum.is_complete(one.wanted));
             let reason = match (state, is_covered) {
-                (HealthState::Healthy, _) | (HealthState::Unknown, true) => continue,
+                (HealthState::Healthy | HealthState::NoCapacity, _) | (HealthState::Unknown, true) => {
+                    continue;
+                }
                 (HealthState::Failing, _) => "Unhealthy",
                 (HealthState::Unknown, false) => "ClusterUnreachable",
                 (HealthState::Progressing, _) => "Progressing",
@@ -201,8 +210,16 @@ fn has_applied(cluster: &Cluster, works: &BTreeMap<String, WorkSpec>) -> bool {
         .is_some_and(|work| report::is_current(work) && works.get(&cluster.name) == Some(&work.spec))
 }
 
-/// Counts the replicas that a cluster has yet to create as outdated. Otherwise, `kubectl rollout status`
-/// would succeed once the other clusters together run `spec.replicas`.
-fn padded(counts: Counts, share: i32) -> Counts {
-    Counts { replicas: counts.replicas.max(share), ..counts }
+/// Adjusts a cluster's counts to the replicas that it is expected to run.
+///
+/// Replicas that it has yet to create count as outdated. Otherwise, `kubectl rollout status` would succeed
+/// once the other clusters together run `spec.replicas`. Pending replicas beyond its capacity do not count.
+fn expected(counts: Counts, placed: &PlacedDeployment, cluster: &str) -> Counts {
+    let share = placed.shares.get(cluster).copied().unwrap_or(0);
+    let Some(limit) = placed.capacity.iter().find(|one| one.cluster == cluster) else {
+        return Counts { replicas: counts.replicas.max(share), ..counts };
+    };
+    let excess = (counts.replicas - limit.replicas.max(counts.ready)).max(0);
+    let replicas = (counts.replicas - excess).max(share.min(limit.replicas));
+    Counts { replicas, updated: (counts.updated - excess).max(0), ..counts }
 }

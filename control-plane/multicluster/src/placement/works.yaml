@@ -74,3 +74,4 @@ spec:
                     state: {type: string, enum: [Failing, Progressing, Healthy]}
                     message: {type: string, maxLength: 512}
                     revision: {description: The revision of the applied manifest., type: string, maxLength: 64}
+                    capacity: {description: The replicas that fit if others do not., type: integer, format: int32}
