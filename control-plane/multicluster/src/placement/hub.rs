@@ -29,7 +29,7 @@ use serde_json::{Value, json};
 
 use super::{
     access::{self, Access, Triggers},
-    health,
+    dependencies, health,
     kinds::{
         self, HealthState, Manifest, ObjectSelector, Placement, Resource, State, Status, Work, WorkSpec,
     },
@@ -258,6 +258,11 @@ impl Controller {
                 }
             }
         }
+        let included = match placement.spec.include_dependencies {
+            true => self.read_dependencies(&key.namespace, &mut sources).await?,
+            false => Vec::new(),
+        };
+        let resources: BTreeSet<&Resource> = resources.into_iter().chain(&included).collect();
         // Check permissions after reading, so that data written after the author lost access is never sent to
         // members.
         if let Some(why) = review::missing_permission(&self.api.0, placement, &resources).await? {
@@ -308,19 +313,62 @@ impl Controller {
             let of = resource.group_resource();
             problems.push(format!("{of}/{name} does not exist, or is managed by a controller"));
         }
-        let (queue, placements, followed) = (self.queue.clone(), self.placements.clone(), resource.clone());
+        self.follow(resource);
+        Ok(objects)
+    }
+
+    /// Adds the dependencies of the objects, and returns their resources. A dependency that the hub lacks is
+    /// not an error, because each member may have its own.
+    async fn read_dependencies(
+        &self,
+        namespace: &str,
+        sources: &mut Sources,
+    ) -> Result<Vec<Resource>, Error> {
+        let mut included = Vec::new();
+        for name in dependencies::RESOURCES {
+            let (of, resource) = (Resource::parse(name), GroupVersionResource::new("", "v1", name));
+            let mut names = dependencies::names(&sources.objects, name);
+            names.retain(|name| !sources.objects.iter().any(|one| one.of == of && one.name() == name));
+            if names.is_empty() || sources.unread.contains(&of) {
+                continue;
+            }
+            if sources.objects.len() + names.len() > limits::OBJECTS_MAX {
+                sources
+                    .problems
+                    .push(format!("more than {} objects are selected or used", limits::OBJECTS_MAX));
+                continue;
+            }
+            for name in &names {
+                match self.api.find::<Value>(&Target::new(resource.clone(), namespace, name)).await {
+                    Ok(found) => {
+                        let found = found.filter(manifest::is_placeable);
+                        sources.objects.extend(found.map(|object| Manifest::new(of.clone(), object)));
+                    }
+                    Err(error) => sources.problems.push(chain(&error)),
+                }
+            }
+            self.follow(&resource);
+            included.push(of);
+        }
+        Ok(included)
+    }
+
+    /// Reconciles the Placements that may place an object of this resource whenever it changes.
+    fn follow(&self, resource: &GroupVersionResource) {
+        let (queue, placements) = (self.queue.clone(), self.placements.clone());
+        let of = Resource { group: resource.group.clone(), resource: resource.resource.clone() };
         self.triggers.follow(resource, move |change| {
             let selects = |one: &ObjectSelector| {
                 let mut states = change.old.iter().chain(&change.new);
-                one.of.resource == followed.resource && states.any(|object| one.matches(&object.metadata))
+                one.of == of && states.any(|object| one.matches(&object.metadata))
             };
             for placement in placements.in_namespace(&change.key().namespace) {
-                if placement.spec.objects.iter().any(selects) {
+                let may_use = placement.spec.include_dependencies && dependencies::is_dependency(&of);
+                if may_use || placement.spec.objects.iter().any(selects) {
                     queue.add_after(ObjectKey::of(&placement.metadata), limits::BATCH_DELAY);
                 }
             }
         });
-        Ok(objects)
     }
 
     /// Adds previously placed Deployments that are no longer selected.

@@ -41,9 +41,10 @@ pub(super) struct Author {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 pub(super) struct Spec {
     pub(super) objects: Vec<ObjectSelector>,
+    pub(super) include_dependencies: bool,
     pub(super) clusters: ClusterSelector,
     pub(super) strategy: Strategy,
     pub(super) weights: BTreeMap<String, u16>,

@@ -28,6 +28,7 @@
 //! | `shares` | replica division and failover timers |
 //! | `capacity` | limits for clusters that cannot run their share |
 //! | `manifest` | manifest rendering and overrides |
+//! | `dependencies` | the ConfigMaps, Secrets and ServiceAccounts that pods use |
 //! | `holders` | which Placements keep an object in a member |
 //! | `retention` | which copies outlive the deletion or deselection of their source |
 //! | `readers` | disruption budgets and autoscalers of divided Deployments |
@@ -41,6 +42,7 @@
 mod access;
 mod admission;
 mod capacity;
+mod dependencies;
 mod health;
 mod holders;
 mod hub;

@@ -78,6 +78,9 @@ spec:
                               key: {type: string, maxLength: 317}
                               operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
                               values: {type: array, maxItems: 64, items: {type: string, maxLength: 63}}
+              includeDependencies:
+                description: Whether to also place the ConfigMaps, Secrets and ServiceAccounts that the pods of the objects use.
+                type: boolean
               clusters:
                 description: The target clusters. A cluster must match both fields; without them, all clusters do.
                 type: object

@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use api::pointer::items;
 use client::{
     labels::{self, Labels},
     placement::{LOCAL_REPLICAS, PLACED_BY},
@@ -13,7 +14,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{
-    capacity,
+    capacity, dependencies,
     health::Health,
     kinds::{
         Capacity, ClusterStatus, Manifest, ObjectSelector, Placement, Resource, Shares, Spec, Status,
@@ -471,6 +472,9 @@ impl Observed<'_> {
             bytes += next.as_ref().map_or(0, size);
             manifests.extend(next);
         }
+        let in_use = self.dependencies_in_use(cluster, &manifests);
+        bytes += in_use.iter().map(size).sum::<usize>();
+        manifests.extend(in_use);
         if bytes > limits::WORK_BYTES_MAX {
             problems.push(format!(
                 "the objects have more than {} bytes; use several Placements",
@@ -491,6 +495,24 @@ impl Observed<'_> {
         // Apply workloads after their dependencies.
         manifests.sort_by_key(|one| (one.of.group == "apps", one.id()));
         WorkSpec { pod_security: self.sources.pod_security.clone(), failed_over: false, manifests }
+    }
+
+    /// Returns the member's copies of dependencies that are not in `next`, but that its pods may still use:
+    /// those that a workload refers to, and all others until its rollouts are complete.
+    fn dependencies_in_use(&self, cluster: &Cluster, next: &[Manifest]) -> Vec<Manifest> {
+        let Some(work) = cluster.work.as_deref().filter(|_| self.placement.spec.include_dependencies) else {
+            return Vec::new();
+        };
+        let is_settled = report::is_applied(work)
+            && items(&work.status, "/workloads").all(|one| one["state"] == "Healthy");
+        let is_used = |copy: &Manifest| {
+            let refers = |all: &[Manifest]| dependencies::names(all, &copy.of.resource).contains(copy.name());
+            !is_settled || refers(&self.sources.objects) || refers(next) || refers(cluster.manifests())
+        };
+        let is_absent =
+            |copy: &Manifest| !next.iter().any(|one| one.of == copy.of && one.name() == copy.name());
+        let copies = cluster.manifests().iter().filter(|copy| dependencies::is_dependency(&copy.of));
+        copies.filter(|copy| is_absent(copy) && is_used(copy)).cloned().collect()
     }
 
     /// Renders the next version of an object for a member.
@@ -652,6 +674,33 @@ mod tests {
             let workload = json!({"name": "web", "shares": {"a": 3, "b": 0, "c": 3}, "capacity": [limit]});
             let plan = replan(json!({"status": {"workloads": [workload]}}), &sources(), "");
             assert_eq!(Vec::from_iter(plan.deployments["web"].shares.values().copied()), expected);
+        }
+    }
+
+    #[test]
+    fn a_member_keeps_a_dependency_while_its_pods_may_use_it() {
+        let using = |name: &str| {
+            let template = json!({"spec": {"imagePullSecrets": [{"name": name}]}});
+            source("statefulsets.apps", json!({"template": template}))
+        };
+        // The hub does not send the Secret `web`. Each case is (option, Secret in the next template, Secret
+        // in the member's template, health there, whether the member keeps `web`).
+        for (include, next, sent, state, expected) in [
+            (true, "web", "web", "Healthy", true),
+            (true, "new", "web", "Healthy", true),
+            (true, "new", "new", "Progressing", true),
+            (true, "new", "new", "Healthy", false),
+            (false, "web", "web", "Healthy", false),
+        ] {
+            let work = json!({"metadata": {"generation": 1}, "spec": {"manifests": [source("secrets", json!({})), using(sent)]},
+                "status": {"observedGeneration": 1, "message": "", "workloads": [{"state": state}]}});
+            let work = Some(Arc::new(serde_json::from_value(work).unwrap()));
+            let clusters = &[Cluster { name: "b".to_owned(), labels: None, is_healthy: true, work }];
+            let placement = json!({"metadata": {}, "spec": {"includeDependencies": include}});
+            let placement = &serde_json::from_value(placement).unwrap();
+            let sources = &Sources { objects: vec![using(next)], ..Sources::default() };
+            let plan = Observed { placement, hub: "a", clusters, sources, now: Timestamp::UNIX_EPOCH }.plan();
+            assert_eq!(plan.works["b"].manifests.len() == 2, expected, "{include} {next} {sent} {state}");
         }
     }
 
