@@ -80,6 +80,7 @@ const SIMULATIONS: &[&str] = &[
     "kontiki-simulate --seeds 400",
     "kontiki-simulate-cluster --seeds 200",
     "kontiki-simulate-cluster --recovery --seeds 300",
+    "kontiki-simulate-cluster --sets --seeds 100",
 ];
 
 const MATRIX: &[&str] = &["kontiki-simulate-cluster --matrix"];

@@ -278,7 +278,8 @@ async fn request_join(
 }
 
 /// Applies the manifests. The servers also apply them, but cannot report failures to the administrator.
-async fn install(client: &Client, is_hub: bool) -> Result<(), Error> {
+#[boxed]
+pub async fn install(client: &Client, is_hub: bool) -> Result<(), Error> {
     let parts = crate::parts();
     let mut objects: Vec<Value> = runtime::own_manifests(&parts, is_hub)?;
     for part in &parts {

@@ -109,5 +109,6 @@ pub struct Hub {
     pub name: String,
     /// All members of the cluster set, read from the local ClusterProfile informer.
     pub clusters: Clusters,
-    pub(crate) server: std::sync::Arc<dyn crate::Server>,
+    /// The server that hosts the cluster set.
+    pub server: std::sync::Arc<dyn crate::Server>,
 }

@@ -9,6 +9,7 @@ mod cluster;
 mod controllers;
 mod matrix;
 mod recovery;
+mod sets;
 mod simulator;
 mod store;
 mod verdicts;

@@ -12,6 +12,7 @@ use simulation_tests::Report;
 use crate::limits::BATCH_SEEDS;
 use crate::matrix::{self, Matrix};
 use crate::recovery::{self, Recovery};
+use crate::sets::Sets;
 use crate::{log, run};
 
 /// Selects the cluster and the operations of a run.
@@ -20,13 +21,14 @@ pub enum Suite {
     Workloads,
     Recovery(recovery::Options),
     Matrix(matrix::Selection),
+    Sets,
 }
 
 impl Suite {
     /// The number of consecutive seeds that share a booted cluster.
     pub fn batch_seeds(&self) -> u64 {
         match self {
-            Self::Workloads | Self::Recovery(_) => BATCH_SEEDS,
+            Self::Workloads | Self::Recovery(_) | Self::Sets => BATCH_SEEDS,
             Self::Matrix(selection) => selection.cells_per_moment(),
         }
     }
@@ -85,6 +87,9 @@ fn boot(batch: u64, suite: Suite, directory: &Path, loud: bool) -> Result<&'stat
             Box::new(booted.map_err(|why| Failure::new("boot", format!("{why:#}")))?)
         }
         Suite::Matrix(selection) => Box::new(Matrix::boot(batch, directory, loud, selection)?),
+        Suite::Sets => Box::new(
+            Sets::boot(batch, directory, loud).map_err(|why| Failure::new("boot", format!("{why:#}")))?,
+        ),
         Suite::Workloads => Box::new(run::boot(batch, directory, loud)?),
     };
     Ok(Box::leak(booted))

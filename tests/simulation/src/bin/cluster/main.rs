@@ -10,7 +10,8 @@
 //! ```
 //!
 //! With `--recovery`, a smaller cluster runs the [`recovery`] operations instead. With `--matrix`, three
-//! machines go through every single fault of the [`matrix`].
+//! machines go through every single fault of the [`matrix`]. With `--sets`, three clusters place workloads
+//! as a [cluster set](sets).
 //!
 //! Disks, the storage engine, connections, TLS (hosts are identified by address), clocks and randomness are
 //! simulated. `docs/testing.md` lists the checks.
@@ -24,6 +25,7 @@ mod plan;
 mod recovery;
 mod run;
 mod scenarios;
+mod sets;
 
 use clap::Parser;
 use simulation_tests::driver::{self, Simulation};
@@ -49,14 +51,20 @@ struct Flags {
     matrix: bool,
     #[command(flatten)]
     matrix_options: matrix::Selection,
+    /// Combine edits, mistakes, deletions, partitions and restores in a cluster set, and check the rules of
+    /// workload placement.
+    #[arg(long, conflicts_with_all = ["recovery", "matrix"])]
+    sets: bool,
 }
 
 fn main() -> anyhow::Result<()> {
-    let Flags { common, history, recovery, recovery_options, matrix, matrix_options } = Flags::parse();
+    let Flags { common, history, recovery, recovery_options, matrix, matrix_options, sets } = Flags::parse();
     let (flags, suite) = if recovery {
         (recovery_options.flags(), batch::Suite::Recovery(recovery_options))
     } else if matrix {
         (matrix_options.flags(), batch::Suite::Matrix(matrix_options.clone()))
+    } else if sets {
+        (vec!["--sets".to_owned()], batch::Suite::Sets)
     } else {
         (Vec::new(), batch::Suite::Workloads)
     };

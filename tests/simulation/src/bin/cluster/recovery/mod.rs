@@ -36,6 +36,7 @@ use self::limits::{
 use self::model::Location;
 use self::objects::{Contents, Objects, SETS};
 use self::plan::Operation;
+pub use self::servers::copy;
 use crate::batch::Booted;
 
 /// Options that select the recovery operations.
