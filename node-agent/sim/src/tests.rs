@@ -90,6 +90,18 @@ fn web() -> Value {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_healthy_pod_has_no_warnings() {
+    let cluster = Cluster::start().await;
+    cluster.create(json!({"name": "p"}), web()).await;
+    cluster.pod("p", is_ready).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    let mut events = cluster.client.namespaced::<Event>("default").list().await.unwrap();
+    events.retain(|event| event.involved_object.name.as_deref() == Some("p"));
+    let are_normal = events.iter().all(|event| event.type_.as_deref() == Some("Normal"));
+    assert!(!events.is_empty() && are_normal, "{events:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn containers_survive_an_agent_restart_but_not_power_loss() {
     let mut cluster = Cluster::start().await;
     cluster.create(json!({"name": "p"}), web()).await;
@@ -100,9 +112,6 @@ async fn containers_survive_an_agent_restart_but_not_power_loss() {
     tokio::time::sleep(Duration::from_secs(300)).await;
     let started = EventKind::ContainerStarted { name: "web".into() };
     assert_eq!(*cluster.events.lock(), [EventKind::SandboxStarted, started]);
-    let recorded = cluster.client.namespaced::<Event>("default").list().await.unwrap();
-    let recorded = json!(recorded).to_string();
-    assert!(recorded.contains("Started") && !recorded.contains("MissingClusterDNS"), "{recorded}");
 
     cluster.machine.power_off();
     assert!(cluster.machine.running().is_empty());
