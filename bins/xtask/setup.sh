@@ -127,6 +127,12 @@ debian_image() {
 		rm -rf "$dir/debian-image" && mv "$work/root" "$dir/debian-image" && rm -rf "$work"
 }
 
+# conda-forge's Prometheus lacks promtool.
+debian_promtool() {
+	local work=$dir/promtool.part
+	unpack_debian "$work" 'promtool*' promtool && mv "$work/root/usr/bin/promtool" "$dir/usr/bin" && rm -rf "$work"
+}
+
 # Debian 12 has containerd 1.6, which is older than the kubelet supports.
 containerd() {
 	local work=$dir/containerd.part
@@ -224,7 +230,8 @@ for group; do
 		;;
 	upstream)
 		packages jq
-		conda_forge prometheus=2.34 prometheus promtool
+		conda_forge prometheus=2.34 prometheus
+		ensure promtool "$dir/usr/bin/promtool" debian_promtool
 		ensure "the CEL conformance tests" "$dir/cel-spec" github google/cel-spec v0.25.2
 		ensure "the kubernetes-mixin rules" "$dir/kube-prometheus" github prometheus-operator/kube-prometheus v0.18.0
 		;;
