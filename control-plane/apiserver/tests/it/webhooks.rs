@@ -50,6 +50,8 @@ fn configuration(name: &str, address: SocketAddr, bundle: Option<&str>) -> Value
     json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
         "metadata": {"name": name}, "webhooks": [{"name": "v.x.io", "sideEffects": "None",
             "admissionReviewVersions": ["v1"], "timeoutSeconds": 1,
+            // The server creates ConfigMaps in kube-system in the background, which would add calls.
+            "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "default"}},
             "clientConfig": {"url": format!("https://{address}/judge"), "caBundle": bundle.map(|pem| STANDARD.encode(pem))},
             "rules": [{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}]}]})
 }
