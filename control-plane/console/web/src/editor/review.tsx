@@ -51,8 +51,12 @@ async function write(target: Target, draft: Draft, reviewed?: KubeObject) {
 /** Strips the copy of the object that precedes a strict decoding error. */
 export const briefly = (message: string) => message.replace(/^.*: strict decoding error: /s, "");
 
-export const shown = (object: KubeObject) =>
-  toYaml({ ...object, metadata: { ...object.metadata, generation: undefined, resourceVersion: undefined } });
+/** Serializes an object without the fields in which a dry run differs from the real write. */
+export function shown(object: KubeObject) {
+  const unset = { uid: undefined, creationTimestamp: undefined };
+  const metadata = { ...object.metadata, ...unset, generation: undefined, resourceVersion: undefined };
+  return toYaml({ ...object, metadata });
+}
 
 export function Review(props: { target: Target; draft: Draft; onSaved: () => void; onClose: () => void }) {
   const { target, draft } = props;
