@@ -95,6 +95,13 @@ pub fn takes_snapshot(resource: &GroupResource, object: &Value) -> bool {
         && sources.iter().any(|source| !object["spec"]["source"][source].is_null())
 }
 
+/// Whether the object is a request that machines carry out once. Its spec is valid only with its own status,
+/// and after the checks of the command that wrote it.
+pub fn is_operation(resource: &GroupResource) -> bool {
+    resource.group == "kontiki.io"
+        && ["upgrades", "volumeoperations", "volumetasks"].contains(&resource.resource.as_str())
+}
+
 /// Whether a controller routinely creates and replaces the object. Reports omit such objects.
 pub fn is_derived(resource: &GroupResource, object: &Value) -> bool {
     controller(object)

@@ -168,6 +168,7 @@ pub fn plan<'a>(items: &'a Items, intent: Intent<'_>) -> Vec<Task<'a>> {
                 task.skip("Helm has a newer revision of this release, and two would be marked as deployed");
             }
             Some(_) => {}
+            None if content::is_operation(&task.key.resource) => guard_operation(task, intent),
             None => guard_credentials(task, items, intent),
         }
     }
@@ -313,6 +314,16 @@ fn caveat(resource: &GroupResource, then: &Value, now: &Value) -> Option<&'stati
         Some("delete any of its pods that stays unready, because that blocks the rollout")
     } else {
         None
+    }
+}
+
+/// Keeps a restore from repeating an operation, or from changing one that is running.
+fn guard_operation(task: &mut Task<'_>, intent: Intent<'_>) {
+    let why = "an operation cannot be restored: use `kontiki upgrade` or `kontiki volume`";
+    if task.key == intent.root {
+        task.refuse(why);
+    } else {
+        task.skip(why);
     }
 }
 

@@ -277,6 +277,23 @@ fn a_revocation_is_undone_only_by_name_and_with_a_warning() {
 }
 
 #[test]
+fn an_operation_is_not_restored_even_by_name() {
+    let finalized = changed("configmaps", "x", json!({"goal": "Finalize"}), json!({"goal": "Upgrade"}));
+    for (plural, row, expected) in [
+        ("upgrades", finalized, "Skip x!"),
+        ("upgrades", added("configmaps", "x", ""), "Skip x!"),
+        ("volumeoperations", gone("configmaps", "x", ""), "Skip x!"),
+        ("volumetasks", gone("configmaps", "x", ""), "Skip x!"),
+        ("backuplocations", gone("configmaps", "x", ""), "Create x"),
+    ] {
+        let resource = crate::selection::resource("kontiki.io", plural);
+        let all: Items =
+            items(vec![row]).into_values().map(|item| (Key::new(resource.clone(), "", "x"), item)).collect();
+        assert_eq!(steps(&all, Mode::Rollback, true, "x"), [expected], "{plural}");
+    }
+}
+
+#[test]
 fn a_helm_release_keeps_one_deployed_revision() {
     let record = |version: u8, status: &str| {
         let name = format!("sh.helm.release.v1.web.v{version}");
