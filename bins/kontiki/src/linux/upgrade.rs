@@ -4,7 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::bail;
 use clap::{ArgGroup, Args};
-use host::upgrade::Candidate;
+use host::{service::settings, upgrade::Candidate};
 use kontiki::program;
 use operations::upgrade::{Administrator, Goal, Phase, Progress, Proposal, Spec};
 use store_ctl::Table;
@@ -53,6 +53,7 @@ impl Upgrade {
     pub fn run(self) -> anyhow::Result<()> {
         let Self { file, status, rollback, finalize, dry_run, skip, timeout, no_wait, location } = self;
         let (data_dir, port) = location.find()?;
+        let installed = location.installed()?;
         program::block_on(async move {
             let cluster = Administrator::new(&data_dir, port)?;
             let spec = if status {
@@ -61,6 +62,9 @@ impl Upgrade {
             } else if let Some(file) = file {
                 let proposal = cluster.propose(api::architecture(), &skip).await?;
                 let binary = Candidate::check(&file, timeout.as_secs()).await?;
+                if let Some(own) = &installed {
+                    settings::require_no_change(own).await?;
+                }
                 print_plan(&proposal, &binary.spec);
                 if dry_run {
                     return Ok(());

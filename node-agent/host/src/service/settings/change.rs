@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Error, JOINED, Values, endpoint,
-    follower::{TRIAL_TIMEOUT, check_change, check_servers},
+    follower::{Restart, TRIAL_TIMEOUT, check_change, check_servers},
     normalize,
     overlay::Overlay,
 };
@@ -32,6 +32,13 @@ const TURN_TIMEOUT: Duration = TRIAL_TIMEOUT.saturating_mul(4);
 #[boxed]
 pub async fn read(own: &Config) -> Result<Values, Error> {
     Ok(endpoint::get(own).await?.settings)
+}
+
+/// Fails while a change is applied or reverted, because that restarts servers.
+#[boxed]
+pub async fn require_no_change(own: &Config) -> Result<(), Error> {
+    let state = endpoint::get(own).await?;
+    state.turn().map_or(Ok(()), |server| Err(Error::Changing(server.to_owned())))
 }
 
 /// Returns this server's configuration after `change`. Fails for keys that cannot be changed in this way.
@@ -73,7 +80,7 @@ pub fn preview(own: &Config, change: &Values) -> Result<Config, Error> {
 #[boxed]
 pub async fn set(own: &Config, change: &Values, progress: &(dyn Fn(&str) + Sync)) -> Result<(), Error> {
     let change: Values = change.iter().map(|(key, text)| (key.clone(), normalize(key, text))).collect();
-    let status = check_servers(own).await?;
+    let status = check_servers(own, Restart::Apply).await?;
     // A trial would not detect this: the leader stays healthy while it takes the other machine's traffic.
     if let Some((key, value)) = change.get_key_value("virtual-ip")
         && value.parse().is_ok_and(|address| is_machine_address(&status, address))

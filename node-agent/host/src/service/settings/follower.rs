@@ -5,7 +5,10 @@ use std::{fs::File, path::Path, time::Duration};
 use apiserver::endpoint::Query;
 use async_recursion::async_recursion as boxed;
 use client::error::chain;
-use operations::files::{failed, remove, write_json, write_private};
+use operations::{
+    files::{failed, remove, write_json, write_private},
+    upgrade::Phase,
+};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
@@ -32,6 +35,13 @@ const PROBE: Duration = Duration::from_millis(250);
 const STABLE: Duration = Duration::from_secs(5);
 /// How long a restarted process may take to become healthy.
 pub(super) const TRIAL_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Why a server restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Restart {
+    Apply,
+    Revert,
+}
 
 /// Follows the cluster's settings on behalf of this machine. Never returns.
 #[boxed]
@@ -113,7 +123,7 @@ impl Follower {
         } else if must_revert {
             // The server that failed may still be starting, and the cluster may need its vote.
             if !is_broken {
-                check_servers(&own).await?;
+                check_servers(&own, Restart::Revert).await?;
             }
             // The trial file makes the next supervisor finish the restart after a crash.
             write_json(&trial_path(), &desired)?;
@@ -125,7 +135,7 @@ impl Follower {
                 check_change(&own, &state.change, state)?;
                 // Give up eventually, because the change may be what broke an earlier server.
                 let deadline = Instant::now() + TRIAL_TIMEOUT;
-                while let Err(why) = check_servers(&own).await {
+                while let Err(why) = check_servers(&own, Restart::Apply).await {
                     if Instant::now() > deadline {
                         return Err(why);
                     }
@@ -210,14 +220,22 @@ pub(super) fn check_change(own: &Config, change: &Values, state: &State) -> Resu
 }
 
 /// Returns the cluster's status if it is safe to restart a server.
-pub(super) async fn check_servers(own: &Config) -> Result<status::Status, Error> {
-    use operations::upgrade::Phase::{Finalized, RolledBack};
+pub(super) async fn check_servers(own: &Config, restart: Restart) -> Result<status::Status, Error> {
     let status = status::of_machine(own).await;
     let is_ready = |server: &status::Server| server.member.is_some() && server.state == status::State::Ready;
-    // Until an upgrade is finalized, it can return to a binary that ignores the new settings.
-    let is_upgrading = !matches!(status.upgrade, None | Some((Finalized | RolledBack, _)));
+    let is_upgrading = status.upgrade.as_ref().is_some_and(|(phase, _)| forbids(*phase, restart));
     let is_safe = status.api.is_some() && status.servers.iter().all(is_ready) && !is_upgrading;
     if is_safe { Ok(status) } else { Err(Error::Busy) }
+}
+
+/// Whether an upgrade in this phase delays the restart.
+fn forbids(phase: Phase, restart: Restart) -> bool {
+    match restart {
+        // Until an upgrade is finalized, it can return to a binary that ignores the new settings.
+        Restart::Apply => !phase.is_over(),
+        // A cluster can stay upgraded for weeks, and the servers must not differ for that long.
+        Restart::Revert => !phase.is_over() && phase != Phase::Upgraded,
+    }
 }
 
 /// Turns a completed change into inherited settings, and removes the values that it replaces from the
@@ -261,4 +279,22 @@ fn overrides(own: &Config, key: &str, value: &str) -> bool {
 pub(super) fn server_name(own: &Config) -> String {
     let joined = || join_state(own, Role::Server)["name"].as_str().map(str::to_owned);
     own.text("name").or_else(joined).unwrap_or_else(|| operations::DEFAULT_SERVER_NAME.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reversal_waits_for_an_upgrade_but_not_for_its_finalization() {
+        for (phase, expected) in [
+            (Phase::Upgrading, [true, true]),
+            (Phase::Upgraded, [true, false]),
+            (Phase::RollingBack, [true, true]),
+            (Phase::Finalized, [false, false]),
+        ] {
+            let found = [Restart::Apply, Restart::Revert].map(|restart| forbids(phase, restart));
+            assert_eq!(found, expected, "{phase:?}");
+        }
+    }
 }

@@ -26,7 +26,7 @@ mod state;
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use async_recursion::async_recursion as boxed;
-pub use change::{preview, read, set};
+pub use change::{preview, read, require_no_change, set};
 pub use endpoint::serve;
 pub(super) use files::may_copy_credentials;
 pub(crate) use files::server_has_access;
@@ -77,6 +77,8 @@ pub enum Error {
     NameInUse(String),
     #[error("every server must be ready, and any upgrade finalized: see `kontiki status`")]
     Busy,
+    #[error("a change of settings is waiting for the server {0}: try again when it has finished")]
+    Changing(String),
     #[error("the server denies the requests of nodes: keep Node in the list of authorizers")]
     NodesForbidden,
     #[error("the change was reverted, because it failed on {0}")]
