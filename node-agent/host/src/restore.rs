@@ -190,6 +190,8 @@ pub fn from_backup(
         operations::files::remove(&config.data_dir(role).join(crate::service::settings::MARKER))?;
         operations::files::remove(&config.data_dir(role).join(crate::service::settings::FILE))?;
     }
+    // The restored cluster has no Upgrade object, so nothing could finalize this machine's upgrade or roll it back.
+    crate::upgrade::abandon()?;
     install::write(&settings)?;
     pending.finish()?;
     progress(&format!("warning: {}", restore::CREDENTIALS_WARNING));

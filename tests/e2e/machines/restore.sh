@@ -45,7 +45,9 @@ check_nodes() {
 restore() {
 	"$machine" destroy s1
 	boot s1 11
+	on s1 'mkdir -m 755 /var/lib/kontiki-upgrade; touch /var/lib/kontiki-upgrade/{server.json,agent.json,pending}'
 	on s1 "kontiki restore ${backup%%: *} --key-file /shared/key --backup-interval 3h"
+	expect "the state of an earlier upgrade" '' on s1 'ls /var/lib/kontiki-upgrade'
 }
 
 begin 900

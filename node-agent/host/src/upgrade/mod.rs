@@ -25,6 +25,7 @@ use std::{io, path::PathBuf, process::ExitStatus};
 pub use candidate::Candidate;
 pub use keeper::{KEEP, become_keeper_if_needed, keep};
 pub use participant::participate;
+pub(crate) use record::abandon;
 pub use record::binary_to_start;
 
 /// An error from an upgrade step.

@@ -8,7 +8,7 @@ use std::{
 
 use operations::{
     files::{remove, write_private},
-    upgrade::{DIRECTORY, Instruction, Report, Spec, State, Target},
+    upgrade::{DIRECTORY, Instruction, Report, Spec, State, Target, pending_file},
 };
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +70,12 @@ impl Record {
 pub fn binary_to_start(role: Role) -> Option<PathBuf> {
     let record = Record::read(role).filter(|record| record.report.state == State::Upgraded)?;
     binary::path(&record.instruction.spec).ok()
+}
+
+/// Ends this machine's part in an unfinished upgrade. From its next start, the service runs the installed
+/// binary.
+pub(crate) fn abandon() -> Result<(), kontiki::FileError> {
+    Role::ALL.into_iter().map(path).chain([pending_file()]).try_for_each(|file| remove(&file))
 }
 
 fn path(role: Role) -> PathBuf {
