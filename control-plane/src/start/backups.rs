@@ -62,10 +62,8 @@ pub(super) fn serve_volumes(
     backups: &Service,
 ) -> Option<Arc<dyn client::Plugin>> {
     let Plan { options, mode, profiles, .. } = wiring.plan;
-    if mode.is_hosted()
-        || options.apis != registry::Apis::Kubernetes
-        || options.disable.contains(&crate::Component::LocalStorage)
-    {
+    // Disabling `local-storage` stops only the provisioner. Existing volumes stay in use, and need this controller.
+    if mode.is_hosted() || options.apis != registry::Apis::Kubernetes {
         return None;
     }
     let has_location = wiring.plan.backups.as_ref().is_some_and(|backups| !backups.location.is_empty());

@@ -52,6 +52,15 @@ done
 if [ "$disabled" = pod-network ]; then
 	lacks kontiki-pods nft list tables
 	[ "$(ip netns | grep -c ^cni-)" = 2 ] || fail "/run/netns must hold the namespaces of the two remaining pods"
+elif [ "$disabled" = local-storage ]; then
+	# A volume from before the component was disabled still has its controller, which removes an orphaned hold.
+	kubectl create -f - <<-END
+		---
+		{apiVersion: v1, kind: PersistentVolume, metadata: {name: old, annotations: {
+		  pv.kubernetes.io/provisioned-by: kontiki.io/local, volumes.kontiki.io/hold: it is being moved or restored}},
+		  spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Mi}, storageClassName: old, hostPath: {path: /old}}}
+	END
+	await lacks volumes.kontiki.io/hold field pv/old .metadata.annotations
 elif [ "$disabled" = servicelb ]; then
 	# A pool address from before the component was disabled must no longer be announced.
 	kubectl patch service balanced --subresource status -p '{"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.77"}]},
