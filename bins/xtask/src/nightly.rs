@@ -44,6 +44,7 @@ const PARTS: &[(&str, &str, Suite)] = &[
     ("known-bugs", "", Other(|_| run_script("tests/bugs/run.sh"))),
     ("fixed-seeds", "", Tests("package(simulation-tests)")),
     ("fresh-seeds", "", Seeded(SIMULATIONS)),
+    ("pairs", "", Seeded(PAIRS)),
     ("randomized", "", SeededTests),
     ("stress", "", Seeded(STRESS)),
     ("store-faults", "", Tests("test(/^store_faults::/)")),
@@ -82,6 +83,8 @@ const SIMULATIONS: &[&str] = &[
     "kontiki-simulate-cluster --recovery --seeds 300",
     "kontiki-simulate-cluster --sets --seeds 100",
 ];
+
+const PAIRS: &[&str] = &["kontiki-simulate-cluster --recovery --pairs"];
 
 const MATRIX: &[&str] = &["kontiki-simulate-cluster --matrix"];
 

@@ -25,6 +25,13 @@ fn moves_lose_no_write() {
     assert!(printed.contains("Move by Request Succeeded"), "{printed}");
 }
 
+/// The nightly part `pairs` runs all of them.
+#[test]
+fn a_move_loses_no_write_if_the_cluster_is_restored_or_its_server_restarts() {
+    let printed = simulate(BINARY, "--recovery --pairs --first move-volume --second restore,restart-server");
+    assert!(printed.contains("2 pairs passed"), "{printed}");
+}
+
 mod nightly {
     use super::{BINARY, simulate};
 

@@ -28,7 +28,7 @@ mod scenarios;
 mod sets;
 
 use clap::Parser;
-use simulation_tests::driver::{self, Simulation};
+use simulation_tests::driver::{self, Cases, Simulation};
 
 kontiki::simulation::install!();
 
@@ -60,7 +60,7 @@ struct Flags {
 fn main() -> anyhow::Result<()> {
     let Flags { common, history, recovery, recovery_options, matrix, matrix_options, sets } = Flags::parse();
     let (flags, suite) = if recovery {
-        (recovery_options.flags(), batch::Suite::Recovery(recovery_options))
+        (recovery_options.flags(), batch::Suite::Recovery(recovery_options.clone()))
     } else if matrix {
         (matrix_options.flags(), batch::Suite::Matrix(matrix_options.clone()))
     } else if sets {
@@ -68,12 +68,13 @@ fn main() -> anyhow::Result<()> {
     } else {
         (Vec::new(), batch::Suite::Workloads)
     };
+    let pairs = recovery_options.pairs.then_some(&recovery_options as &dyn Cases);
     let simulation = Simulation {
         command: "cargo xtask simulate cluster",
         flags: &flags,
         batch_seeds: suite.batch_seeds(),
         work: &|seeds| batch::work(seeds, &suite),
-        cases: matrix.then_some(&matrix_options),
+        cases: matrix.then_some(&matrix_options as &dyn Cases).or(pairs),
     };
     simulation.run(common, |seed| batch::run_verbose(seed, &suite, history))
 }

@@ -31,6 +31,8 @@ pub const QUIET_MS: u64 = 300;
 pub const SETTLE_MS: u64 = 8_000;
 /// Duration of a pause or of a fault in the background.
 pub const PAUSE_MS: Range<u64> = 1_000..10_000;
+/// How many random targets an operation of a pair tries before it counts as not possible.
+pub const PICKS_MAX: usize = 8;
 /// Delay between request retries.
 pub const RETRY_MS: u64 = 500;
 /// Deadline for a server to respond correctly after a fault.

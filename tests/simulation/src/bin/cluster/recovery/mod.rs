@@ -10,6 +10,7 @@ mod faults;
 mod limits;
 mod model;
 mod objects;
+mod pairs;
 mod past;
 mod plan;
 mod protection;
@@ -51,19 +52,36 @@ pub struct Options {
     /// With --recovery, the number of operations for each seed.
     #[arg(long, default_value_t = 12)]
     steps: usize,
+    /// With --recovery, run each ordered pair of operations, one for each seed.
+    #[arg(long, requires = "recovery", conflicts_with = "operations")]
+    pub pairs: bool,
+    /// With --pairs, start only with these operations.
+    #[arg(long, value_delimiter = ',', requires = "pairs")]
+    first: Vec<Operation>,
+    /// With --pairs, continue only with these operations.
+    #[arg(long, value_delimiter = ',', requires = "pairs")]
+    second: Vec<Operation>,
 }
 
 impl Options {
     /// The flags that select these options.
     pub fn flags(&self) -> Vec<String> {
-        let names =
-            self.operations.iter().filter_map(|one| Some(one.to_possible_value()?.get_name().to_owned()));
-        let names = names.collect::<Vec<_>>().join(",");
         let mut flags = vec!["--recovery".to_owned(), format!("--steps={}", self.steps)];
-        flags.extend((!names.is_empty()).then(|| format!("--operations={names}")));
+        for (flag, list) in
+            [("operations", &self.operations), ("first", &self.first), ("second", &self.second)]
+        {
+            flags.extend((!list.is_empty()).then(|| format!("--{flag}={}", names(list))));
+        }
         flags.extend(self.in_order.then(|| "--in-order".to_owned()));
+        flags.extend(self.pairs.then(|| "--pairs".to_owned()));
         flags
     }
+}
+
+/// Formats operations as the value of a flag.
+fn names(operations: &[Operation]) -> String {
+    let names = operations.iter().filter_map(|one| Some(one.to_possible_value()?.get_name().to_owned()));
+    names.collect::<Vec<_>>().join(",")
 }
 
 /// A cluster, and the state that its user and operator expect.
@@ -97,6 +115,8 @@ pub struct Recovery {
     is_rotating: bool,
     /// The operations run so far, included in failure reports.
     done: Vec<Operation>,
+    /// The second operation of a pair, until it starts.
+    second: Option<Operation>,
 }
 
 impl Booted for Recovery {
@@ -104,8 +124,8 @@ impl Booted for Recovery {
         &mut self.cluster
     }
 
-    fn play_seed(&mut self, _seed: u64) -> Result<(), Failure> {
-        let outcome = self.run();
+    fn play_seed(&mut self, seed: u64) -> Result<(), Failure> {
+        let outcome = self.run(seed);
         self.cluster.coverage.merge(&self.model.lock().coverage);
         outcome.map_err(|why| {
             let failure = why.downcast().unwrap_or_else(|why| Failure::new("operation", format!("{why:#}")));
@@ -117,18 +137,19 @@ impl Booted for Recovery {
 impl Recovery {
     /// Starts a cluster with two databases and some history.
     pub fn boot(batch: u64, directory: &Path, loud: bool, options: Options) -> Result<Self> {
-        let (mut world, founders) = (World::new(batch), plan::founders(batch));
+        let variant = if options.pairs { plan::PAIRS_VARIANT } else { batch };
+        let (mut world, founders) = (World::new(batch), plan::founders(variant));
         generate_cluster_keys(&directory.join("pki"))?;
-        let model = model::Handle::new(directory, Location::new(plan::has_remote_location(batch)));
+        let model = model::Handle::new(directory, Location::new(plan::has_remote_location(variant)));
         let servers = (0..SERVERS).map(|index| {
-            servers::machine(&mut world, index, founders, plan::grace_s(batch), directory, model.clone())
+            servers::machine(&mut world, index, founders, plan::grace_s(variant), directory, model.clone())
         });
         let servers = servers.collect::<Result<_>>()?;
         let mut nodes = Vec::new();
         for index in 0..NODES {
             let root_dir = volumes::root(directory, index);
             std::fs::create_dir(&root_dir)?;
-            let disk = node_sim::Disk { root_dir, trash_seconds: plan::trash_s(batch) };
+            let disk = node_sim::Disk { root_dir, trash_seconds: plan::trash_s(variant) };
             nodes.push(Node::new(&mut world, index, SERVERS, Some(disk)));
             nodes[index].volume_engine = Some(model.engine(index));
         }
@@ -153,6 +174,7 @@ impl Recovery {
             node_snapshots: Vec::new(),
             is_rotating: false,
             done: Vec::new(),
+            second: None,
         };
         recovery.cluster.observer = Some(Box::new(model));
         recovery.set_members((0..founders).collect());
@@ -194,13 +216,15 @@ impl Recovery {
         node.start(&mut self.cluster.world);
     }
 
-    fn run(&mut self) -> Result<()> {
+    fn run(&mut self, seed: u64) -> Result<()> {
         (0..self.nodes).for_each(|node| self.start_node(node));
-        let Options { mut operations, in_order, steps } = self.options.clone();
+        let Options { mut operations, in_order, steps, pairs, .. } = self.options.clone();
         if operations.is_empty() {
             operations = plan::operations(&mut self.cluster.chance);
         }
-        if in_order {
+        if pairs {
+            self.run_pair(seed)?;
+        } else if in_order {
             operations.into_iter().try_for_each(|operation| self.step(operation))?;
         } else {
             // Limit the attempts, because the cluster's state may not allow any of the selected operations.

@@ -6,6 +6,10 @@ use rand::rngs::StdRng;
 
 use super::limits::{GRACE_S, LONG_TRASH_S, TRASH_S};
 
+/// The batch whose configuration all pairs use. It has one server, which is cheapest, and the grace period, long
+/// trash retention and remote location that some operations need.
+pub const PAIRS_VARIANT: u64 = 3;
+
 /// A user action, operator action or fault. Skipped if the cluster's state does not allow it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Operation {

@@ -25,7 +25,7 @@ impl Recovery {
     pub(super) fn any_volume(&mut self) -> Option<String> {
         let mut names = self.objects.names(VOLUMES);
         names.retain(|name| self.volumes.contains_key(name));
-        self.pick(names)
+        if self.options.pairs { names.into_iter().next() } else { self.pick(names) }
     }
 
     /// Runs an operation with default options, or with a random target.
@@ -205,11 +205,19 @@ impl Recovery {
         Ok(())
     }
 
-    /// Runs an operation, and often interrupts it in a random phase.
+    /// Runs an operation, and often interrupts it in a random phase. Only the second of a pair interrupts the first.
     fn accompany(&mut self, spec: OperationSpec) -> Result<()> {
         let (type_, name) = (spec.type_, self.submit(spec)?);
         let phases = if type_ == OperationType::Backup { &PHASES[..2] } else { &PHASES[..] };
-        let Some(&aim) = self.pick(phases).filter(|_| self.cluster.chance.random()) else {
+        if self.second.is_some() {
+            let running = phases.iter().copied().filter(|phase| *phase != Phase::Succeeded);
+            let aim = self.pick(running).expect("there are choices");
+            self.await_phase(&name, aim)?;
+            self.read_operations()?;
+            return self.run_second();
+        }
+        let Some(&aim) = self.pick(phases).filter(|_| !self.options.pairs && self.cluster.chance.random())
+        else {
             return self.await_operations();
         };
         self.await_phase(&name, aim)?.map_or(Ok(()), |operation| self.interrupt(&operation))
