@@ -167,7 +167,14 @@ impl Observed<'_> {
             };
             if is_selected || has_share || cluster.manifests().iter().any(must_keep) {
                 let is_named = is_selected && self.is_named(&cluster.name);
-                let is_frozen = |id: &str| frozen.contains_key(id) || (with_claims.contains(id) && !is_named);
+                // A deselected cluster may no longer be trusted. Unless it has replicas or data to serve, it must
+                // not receive anything new, such as a rotated Secret.
+                let is_updated = is_selected
+                    || has_share
+                    || cluster.manifests().iter().any(|copy| manifest::has_claims(&copy.object));
+                let is_frozen = |id: &str| {
+                    !is_updated || frozen.contains_key(id) || (with_claims.contains(id) && !is_named)
+                };
                 let mut work = self.build_work(cluster, &plan.deployments, &is_frozen, &mut problems);
                 self.retire(cluster, is_selected, &mut work);
                 work.failed_over = state.is_some_and(shares::is_replaced);
@@ -915,6 +922,31 @@ mod tests {
             assert_eq!(outcome(resource, &plain, changes, &sources), "Orphaned b1 unchanged");
         }
         assert_eq!(outcome(resource, &plain, &plain, &Sources::default()), "Applying absent");
+    }
+
+    #[test]
+    fn a_deselected_member_that_keeps_a_copy_receives_nothing_new() {
+        for (selected, expected) in
+            [("b", "configmaps=old secrets=new services=new"), ("c", "configmaps=old secrets=old")]
+        {
+            let sent = ["configmaps", "secrets"].map(|resource| source(resource, json!("old")));
+            let work = json!({"metadata": {}, "spec": {"manifests": sent}});
+            let cluster =
+                |name: &str| Cluster { name: name.to_owned(), labels: None, is_healthy: true, work: None };
+            let mut clusters = ["b", "c"].map(cluster);
+            clusters[0].work = Some(Arc::new(serde_json::from_value(work).unwrap()));
+            let placement = json!({"metadata": {}, "spec": {"clusters": {"names": [selected]}}});
+            let placement = &serde_json::from_value(placement).unwrap();
+            let objects = vec![source("secrets", json!("new")), source("services", json!("new"))];
+            let retained = [("configmaps/web".to_owned(), Retention::Orphaned(String::new()))].into();
+            let sources = &Sources { objects, retained, ..Sources::default() };
+            let plan =
+                Observed { placement, hub: "a", clusters: &clusters, sources, now: Timestamp::UNIX_EPOCH }
+                    .plan();
+            let describe = |one: &Manifest| format!("{}={}", one.of, one.object["spec"].as_str().unwrap());
+            let copies: Vec<String> = plan.works["b"].manifests.iter().map(describe).collect();
+            assert_eq!(copies.join(" "), expected);
+        }
     }
 
     fn override_for_c(path: &str, value: &Value) -> Value {
