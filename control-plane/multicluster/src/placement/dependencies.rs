@@ -34,7 +34,10 @@ pub(super) fn is_dependency(of: &Resource) -> bool {
 }
 
 /// Returns the names of the objects of `resource` that the manifests refer to.
-pub(super) fn names(manifests: &[Manifest], resource: &str) -> BTreeSet<String> {
+pub(super) fn names<'a>(
+    manifests: impl IntoIterator<Item = &'a Manifest>,
+    resource: &str,
+) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for Manifest { of, object, .. } in manifests {
         let mut specs: Vec<&Value> = POD_SPECS.into_iter().filter_map(|path| object.pointer(path)).collect();

@@ -259,7 +259,7 @@ impl Controller {
             }
         }
         let included = match placement.spec.include_dependencies {
-            true => self.read_dependencies(&key.namespace, &mut sources).await?,
+            true => self.read_dependencies(placement, clusters, &mut sources).await?,
             false => Vec::new(),
         };
         let resources: BTreeSet<&Resource> = resources.into_iter().chain(&included).collect();
@@ -321,13 +321,15 @@ impl Controller {
     /// not an error, because each member may have its own.
     async fn read_dependencies(
         &self,
-        namespace: &str,
+        placement: &Placement,
+        clusters: &[Cluster],
         sources: &mut Sources,
     ) -> Result<Vec<Resource>, Error> {
+        let (namespace, hub, now) = (refs::namespace(placement), self.hub.name.as_str(), clock::now());
         let mut included = Vec::new();
         for name in dependencies::RESOURCES {
             let (of, resource) = (Resource::parse(name), GroupVersionResource::new("", "v1", name));
-            let mut names = dependencies::names(&sources.objects, name);
+            let mut names = Observed { placement, hub, clusters, sources, now }.dependency_names(name);
             names.retain(|name| !sources.objects.iter().any(|one| one.of == of && one.name() == name));
             if names.is_empty() || sources.unread.contains(&of) {
                 continue;

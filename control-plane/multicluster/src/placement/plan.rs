@@ -214,6 +214,19 @@ impl Observed<'_> {
         shares::most_are_lost(self.clusters.iter().filter(|one| !one.is_healthy).count(), self.clusters.len())
     }
 
+    /// Returns the names of the objects of `resource` that members need. A workload that stays on the hub, or
+    /// belongs to another Placement, does not disclose its Secrets.
+    pub(super) fn dependency_names(&self, resource: &str) -> BTreeSet<String> {
+        let is_placed = |source: &&Manifest| {
+            let owner =
+                api::meta::annotation(&source.object, PLACED_BY).filter(|_| source.of.is_deployments());
+            let has_copy = self.clusters.iter().any(|one| one.copy_of(source).is_some());
+            (owner.is_none() || owner == self.placement.metadata.name.as_deref())
+                && (has_copy || self.has_consent(source) || !self.has_claims(source))
+        };
+        dependencies::names(self.sources.objects.iter().filter(is_placed), resource)
+    }
+
     /// The selected clusters with their next states.
     fn select(&self, problems: &mut Vec<String>) -> Vec<ClusterStatus> {
         if self.is_deleted() {
@@ -681,6 +694,38 @@ mod tests {
             let workload = json!({"name": "web", "shares": {"a": 3, "b": 0, "c": 3}, "capacity": [limit]});
             let plan = replan(json!({"status": {"workloads": [workload]}}), &sources(), "");
             assert_eq!(Vec::from_iter(plan.deployments["web"].shares.values().copied()), expected);
+        }
+    }
+
+    #[test]
+    fn dependencies_follow_only_the_workloads_that_are_placed() {
+        let (stateless, claims) = (json!([]), json!([{"persistentVolumeClaim": {}}]));
+        // Each case is (volumes, the Deployment's Placement, strategy, whether member `b` has a copy, whether
+        // the Secret follows).
+        for (volumes, owner, strategy, has_copy, expected) in [
+            (&stateless, None, "Divide", false, true),
+            (&stateless, Some("web"), "Divide", false, true),
+            (&stateless, Some("other"), "Divide", false, false),
+            (&claims, None, "Divide", false, false),
+            (&claims, None, "Copy", false, true),
+            (&claims, Some("web"), "Divide", true, true),
+        ] {
+            let template = json!({"spec": {"imagePullSecrets": [{"name": "key"}], "volumes": volumes}});
+            let mut web = source("deployments.apps", json!({"template": template}));
+            if let Some(owner) = owner {
+                web.object["metadata"]["annotations"] = json!({PLACED_BY: owner});
+            }
+            let work = json!({"metadata": {}, "spec": {"manifests": [web]}});
+            let work = has_copy.then(|| Arc::new(serde_json::from_value(work).unwrap()));
+            let clusters = &[Cluster { name: "b".to_owned(), labels: None, is_healthy: true, work }];
+            let selector = json!({"group": "apps", "resource": "deployments", "name": "web"});
+            let placement = json!({"metadata": {"name": "web"},
+                "spec": {"objects": [selector], "strategy": strategy, "clusters": {"names": ["a", "b"]}}});
+            let placement = &serde_json::from_value(placement).unwrap();
+            let sources = &Sources { objects: vec![web], ..Sources::default() };
+            let observed = Observed { placement, hub: "a", clusters, sources, now: Timestamp::UNIX_EPOCH };
+            let follows = observed.dependency_names("secrets").contains("key");
+            assert_eq!(follows, expected, "{volumes} {owner:?} {strategy} {has_copy}");
         }
     }
 
