@@ -172,7 +172,7 @@ impl Reconcile for Controller {
         } else {
             self.report(&budget, &selected, needs_scale, &ages);
         }
-        let local = self.local_budget(&budget, &selected);
+        let local = self.local_budget(&budget, &selected, wanted);
         let (status, recheck) =
             plan::plan(local.as_ref().unwrap_or(&*budget), &selected, wanted, &ages, clock::now());
         if budget.status.as_ref() != Some(&status) {
@@ -208,8 +208,13 @@ impl Controller {
     }
 
     /// Returns the budget with this cluster's part of `minAvailable`, if other clusters of a cluster set run
-    /// some of the replicas that it counts.
-    fn local_budget(&self, budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Option<PodDisruptionBudget> {
+    /// some of the replicas that it counts. `wanted` is the [expected scale](Self::expected_scale), if known.
+    fn local_budget(
+        &self,
+        budget: &PodDisruptionBudget,
+        pods: &[Arc<Pod>],
+        wanted: Option<i32>,
+    ) -> Option<PodDisruptionBudget> {
         let min_available = budget.spec.as_ref()?.min_available.as_ref()?;
         let sizes = |pod: &Arc<Pod>| {
             let namespace = refs::namespace(budget);
@@ -218,9 +223,13 @@ impl Controller {
             let total = deployment.replicas.unwrap_or(1);
             Some((deployment.metadata.uid.clone(), (deployment.share.unwrap_or(total), total)))
         };
+        let other_pods = crate::pods::number(pods.iter().map(sizes).filter(Option::is_none).count());
         let sizes: BTreeMap<Option<String>, (i32, i32)> = pods.iter().filter_map(sizes).collect();
         let local = sizes.values().map(|size| size.0).fold(0, i32::saturating_add);
         let total = sizes.values().map(|size| size.1).fold(0, i32::saturating_add);
+        // Only Deployments are divided, so all other pods count toward this cluster's part.
+        let others = wanted.map_or(other_pods, |wanted| (wanted - local).max(0));
+        let (local, total) = (local.saturating_add(others), total.saturating_add(others));
         let part = client::placement::local_min_available(min_available, local, total)?;
         let mut budget = budget.clone();
         budget.spec.as_mut()?.min_available = Some(IntOrString::Int(part));

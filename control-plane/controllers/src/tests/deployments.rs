@@ -75,6 +75,25 @@ async fn a_disruption_budget_counts_only_the_share_of_a_placed_deployment() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_disruption_budget_keeps_protecting_the_pods_beside_a_placed_deployment() {
+    for min_available in [json!(8), json!("80%")] {
+        let cluster = Cluster::with_web(6).await;
+        let template = json!({"metadata": {"labels": {"app": "db"}}, "spec": {"containers": [{"name": "c", "image": "one"}]}});
+        let db = json!({"replicas": 3, "selector": {"matchLabels": {"app": "db"}}, "template": template});
+        cluster.add::<ReplicaSet>("db", db).await;
+        cluster
+            .add::<PodDisruptionBudget>("budget", json!({"minAvailable": min_available, "selector": {}}))
+            .await;
+        cluster.patch(json!({"metadata": {"annotations": {client::placement::LOCAL_REPLICAS: "2"}}})).await;
+        let allows_one = async |c: &Cluster| {
+            let status = c.api::<PodDisruptionBudget>().get("budget").await.unwrap().status?;
+            (status.current_healthy == Some(5) && status.desired_healthy == Some(4)).then_some(())
+        };
+        cluster.wait("one of the five pods to be spared", allows_one).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_update_rolls_within_its_bounds_and_can_be_undone() {
     let cluster = Cluster::with_web(4).await;
     let watcher = cluster.watch_pods(|pods| {

@@ -485,7 +485,14 @@ impl Observed<'_> {
                 if let Some(copy) = &mut rendered
                     && copy.object["spec"]["minAvailable"] == source.object["spec"]["minAvailable"]
                 {
-                    readers::divide_budget(copy, &cluster.name, &self.sources.objects, deployments);
+                    let is_copied = |one: &Manifest| !is_frozen(&one.id()) || cluster.copy_of(one).is_some();
+                    readers::divide_budget(
+                        copy,
+                        &cluster.name,
+                        &self.sources.objects,
+                        deployments,
+                        is_copied,
+                    );
                 }
                 rendered.or_else(kept)
             };

@@ -12,12 +12,13 @@ use super::{
 };
 
 /// Reduces `minAvailable` in a member's copy of a PodDisruptionBudget to that member's part. The hub's
-/// disruption controller does the same for the hub.
+/// disruption controller does the same for the hub. `is_copied` tells whether the member has a StatefulSet.
 pub(super) fn divide_budget(
     copy: &mut Manifest,
     cluster: &str,
     sources: &[Manifest],
     deployments: &BTreeMap<String, PlacedDeployment>,
+    is_copied: impl Fn(&Manifest) -> bool,
 ) {
     if copy.of != Resource::parse("poddisruptionbudgets.policy") {
         return;
@@ -25,10 +26,15 @@ pub(super) fn divide_budget(
     let spec = &copy.object["spec"];
     let Ok(selector) = LabelSelector::from_object(&spec["selector"]) else { return };
     let (mut local, mut total) = (0_i32, 0_i32);
-    for source in sources.iter().filter(|one| one.of.is_deployments()) {
-        let is_selected = selector.matches_value(&source.object["spec"]["template"]["metadata"]["labels"]);
-        if let Some(placed) = deployments.get(source.name()).filter(|_| is_selected) {
-            let share = placed.shares.get(cluster).copied().unwrap_or(0);
+    let stateful_sets = Resource::parse("statefulsets.apps");
+    for source in sources {
+        let share = match deployments.get(source.name()).filter(|_| source.of.is_deployments()) {
+            Some(placed) => placed.shares.get(cluster).copied().unwrap_or(0),
+            None if source.of != stateful_sets => continue,
+            None if is_copied(source) => source.replicas(),
+            None => 0,
+        };
+        if selector.matches_value(&source.object["spec"]["template"]["metadata"]["labels"]) {
             local = local.saturating_add(share.min(source.replicas()));
             total = total.saturating_add(source.replicas());
         }
@@ -73,8 +79,25 @@ mod tests {
             let mut copy = Manifest::new(Resource::parse("poddisruptionbudgets.policy"), budget);
             let placed =
                 PlacedDeployment { shares: [("b".to_owned(), share)].into(), ..PlacedDeployment::default() };
-            divide_budget(&mut copy, "b", &sources, &[("web".to_owned(), placed)].into());
+            divide_budget(&mut copy, "b", &sources, &[("web".to_owned(), placed)].into(), |_| true);
             assert_eq!(copy.object["spec"]["minAvailable"], expected, "{app} {whole} {share}");
+        }
+    }
+
+    #[test]
+    fn a_stateful_set_counts_in_full_in_the_members_that_have_it() {
+        let sources = [("deployments.apps", 6), ("statefulsets.apps", 3)].map(|(resource, replicas)| {
+            let object = json!({"metadata": {"name": "web"},
+                "spec": {"replicas": replicas, "template": {"metadata": {"labels": {"app": "web"}}}}});
+            Manifest::new(Resource::parse(resource), object)
+        });
+        for (is_copied, expected) in [(true, 4), (false, 1)] {
+            let budget = json!({"spec": {"minAvailable": 8, "selector": {"matchLabels": {"app": "web"}}}});
+            let mut copy = Manifest::new(Resource::parse("poddisruptionbudgets.policy"), budget);
+            let placed =
+                PlacedDeployment { shares: [("b".to_owned(), 2)].into(), ..PlacedDeployment::default() };
+            divide_budget(&mut copy, "b", &sources, &[("web".to_owned(), placed)].into(), |_| is_copied);
+            assert_eq!(copy.object["spec"]["minAvailable"], expected);
         }
     }
 
