@@ -26,6 +26,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::io::InspectReader;
 
 use crate::{
+    authn::revocation::Revocations,
     dialer::{self, Dialer, Placement, explain},
     inflight, limits,
     reply::Body,
@@ -42,6 +43,7 @@ static POD_TLS: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
 /// Connects to node agents.
 pub struct NodeClient {
     tls: ArcSwapOption<ClientConfig>,
+    revocations: Revocations,
     dialer: Arc<Dialer>,
     tasks: TaskSet,
     /// Per-node limits on the number of concurrent streams that users open, such as logs and exec.
@@ -68,8 +70,13 @@ impl Address {
 
 impl NodeClient {
     /// Creates a client whose connections run on `tasks`. Without `tls`, connecting to a node agent fails.
-    pub fn new(tls: Option<Arc<ClientConfig>>, dialer: Arc<Dialer>, tasks: TaskSet) -> Self {
-        Self { tls: ArcSwapOption::new(tls), dialer, tasks, streams: Mutex::default() }
+    pub fn new(
+        tls: Option<Arc<ClientConfig>>,
+        revocations: Revocations,
+        dialer: Arc<Dialer>,
+        tasks: TaskSet,
+    ) -> Self {
+        Self { tls: ArcSwapOption::new(tls), revocations, dialer, tasks, streams: Mutex::default() }
     }
 
     /// Replaces the TLS configuration for new connections.
@@ -97,7 +104,7 @@ impl NodeClient {
     /// cost of one more round trip.
     pub async fn connect_bulk(&self, address: &Address, permit: Permit) -> Result<Sender, Status> {
         let (tls, to) = (self.credentials()?, address.target());
-        let authenticate = |stream| authenticate(Arc::clone(&tls), address, stream);
+        let authenticate = |stream| authenticate(Arc::clone(&tls), &self.revocations, address, stream);
         match self.dialer.tunnels.call_back(&address.node, &to, authenticate).await {
             Some(stream) => self.handshake(Box::new(stream), Some(permit)).await,
             None => self.connect_with(tls, address, Some(permit)).await,
@@ -128,7 +135,7 @@ impl NodeClient {
             let stream = self.dialer.dial(&to).await?;
             // Without the buffer, each TLS record would become a tunnel frame.
             let stream = BufWriter::with_capacity(limits::TUNNEL_FRAME_BYTES_MAX as usize, stream);
-            authenticate(tls, address, Box::new(stream)).await
+            authenticate(tls, &self.revocations, address, Box::new(stream)).await
         };
         let stream = within(open).await.map_err(|why| unreachable(&to, &why))?;
         self.handshake(Box::new(stream), permit).await
@@ -169,9 +176,11 @@ impl NodeClient {
     }
 }
 
-/// Performs the TLS handshake with a node agent, and checks that its certificate belongs to the node.
+/// Performs the TLS handshake with a node agent, and checks that its certificate belongs to the node and is not
+/// revoked.
 async fn authenticate(
     tls: Arc<ClientConfig>,
+    revocations: &Revocations,
     address: &Address,
     stream: Box<dyn Stream>,
 ) -> std::io::Result<TlsStream<BufReader<Box<dyn Stream>>>> {
@@ -182,6 +191,13 @@ async fn authenticate(
     let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     if !presented.is_some_and(|presented| certificate_matches_node(presented, &address.node)) {
         let why = format!("the serving certificate does not belong to node {}", address.node);
+        return Err(std::io::Error::other(why));
+    }
+    // The certificate of an earlier machine with this name would otherwise be valid for any address.
+    if presented
+        .is_some_and(|presented| Certificate::read(presented).is_ok_and(|read| revocations.covers(&read)))
+    {
+        let why = format!("the serving certificate of node {} is revoked", address.node);
         return Err(std::io::Error::other(why));
     }
     stream.get_mut().1.set_buffer_limit(Some(limits::HTTP1_TLS_BUFFER_BYTES_MAX));

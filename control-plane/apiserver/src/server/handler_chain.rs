@@ -109,7 +109,12 @@ impl HandlerChain {
             closing: lifecycle.closing.clone(),
         });
         let aggregator = Arc::new(Aggregator::new(&registry, dialer.clone()));
-        let nodes = Arc::new(NodeClient::new(node_tls, dialer.clone(), lifecycle.tasks.clone()));
+        let nodes = Arc::new(NodeClient::new(
+            node_tls,
+            authenticator.revocations.clone(),
+            dialer.clone(),
+            lifecycle.tasks.clone(),
+        ));
         let inflight = Arc::new(Inflight::default());
         let executor = Arc::new(Executor::new(
             readiness.clone(),

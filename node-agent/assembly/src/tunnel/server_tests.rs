@@ -138,10 +138,10 @@ impl Cluster {
         log
     }
 
-    async fn revoke_node(&self) {
+    async fn revoke(&self, certificate: &std::path::Path) {
         let revocations =
             Revocations::of(&self.dir.path().join("server"), Some(self.server.address().port()));
-        let certificate = std::fs::read(&self.tunnels.options.client_certificate).unwrap();
+        let certificate = std::fs::read(certificate).unwrap();
         revocations.unwrap().revoke(&RevocationTarget::Certificate(certificate)).await.unwrap();
     }
 }
@@ -156,7 +156,7 @@ async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_rev
     cluster.check_health().await;
     let mut log = cluster.follow_log().await;
 
-    cluster.revoke_node().await;
+    cluster.revoke(&cluster.tunnels.options.client_certificate).await;
     let closed = async {
         _ = copy(&mut log, &mut sink()).await;
         let mut metrics = String::new();
@@ -166,6 +166,23 @@ async fn a_server_reaches_a_node_through_its_tunnel_until_its_certificate_is_rev
         }
     };
     timeout(DEADLINE, closed).await.unwrap();
+    cluster.server.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_rejects_a_revoked_serving_certificate() {
+    let cluster = Box::pin(Cluster::start()).await;
+    let _endings = cluster.serve_agent();
+    cluster.open_tunnel(u64::MAX, cluster.server.address()).await;
+
+    cluster.revoke(&cluster.tunnels.options.server_certificate).await;
+    let port = cluster.server.address().port();
+    let rejected = async {
+        while cluster.admin.get(port, HEALTH).await.unwrap() == 200 {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(DEADLINE, Box::pin(rejected)).await.unwrap();
     cluster.server.stop().await.unwrap();
 }
 
