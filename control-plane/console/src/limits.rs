@@ -77,6 +77,10 @@ pub const CALLS_MAX: usize = 8;
 /// Maximum size of the JSON from a YAML conversion. The server holds it until the client has read it, and
 /// aliases and escapes can expand a request of a few kilobytes to 24 MiB.
 pub const CONVERTED_BYTES_MAX: usize = 4 << 20;
+/// Maximum YAML conversions whose responses are unread. Together they hold at most 128 MiB.
+pub const CONVERTED_RESPONSES_MAX: usize = 32;
+/// Maximum size of a piece of such a response. A connection buffers whole pieces, outside the budget.
+pub const CONVERTED_PIECE_BYTES_MAX: usize = 16 << 10;
 
 /// Average interval between searches that the per-tenant rate limit allows. Searches are rate limited because
 /// each one scans all object names, regardless of the user's permissions.
