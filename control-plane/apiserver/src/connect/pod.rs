@@ -104,7 +104,7 @@ async fn failure(response: http::Response<Incoming>) -> Status {
     let code = response.status().as_u16();
     let body = http_client::read(response.into_body(), limits::NODE_RESPONSE_BYTES_MAX).await;
     let text = body.map(|b| String::from_utf8_lossy(&b).trim().to_owned()).unwrap_or_default();
-    if let Ok(status) = api::json::from_str::<Status>(&text) {
+    if let Some(status) = tunnel::error_status(&text) {
         return status;
     }
     match code {

@@ -106,17 +106,31 @@ async fn upgrade_error(response: http::Response<Incoming>) -> Reply {
     let body = http_client::read(response.into_body(), limits::NODE_RESPONSE_BYTES_MAX).await;
     let bytes = body.map_err(Status::internal)?;
     let text = String::from_utf8_lossy(&bytes).trim().to_owned();
-    match api::json::from_slice::<Status>(&bytes) {
-        Ok(status) => Err(status),
-        Err(_) if code == 400 => Err(Status::bad_request(text)),
-        Err(_) if code == 404 => Err(Status::failure(Reason::NotFound, text)),
-        Err(_) => Err(Status::internal(format!("the node returned {code}: {text}"))),
+    match error_status(&text) {
+        Some(status) => Err(status),
+        None if code == 400 => Err(Status::bad_request(text)),
+        None if code == 404 => Err(Status::failure(Reason::NotFound, text)),
+        None => Err(Status::internal(format!("the node returned {code}: {text}"))),
     }
+}
+
+/// Parses the body of a failed request to a node or pod. Its code becomes that of this server's response, so
+/// it must not announce a success, a redirect or an upgrade.
+pub(super) fn error_status(body: &str) -> Option<Status> {
+    api::json::from_str::<Status>(body).ok().filter(|status| (400..600).contains(&status.code))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_backend_chooses_only_among_error_codes() {
+        for (code, is_relayed) in [(101, false), (200, false), (302, false), (404, true), (503, true)] {
+            let body = serde_json::json!({"kind": "Status", "apiVersion": "v1", "code": code}).to_string();
+            assert_eq!(error_status(&body).is_some(), is_relayed, "{code}");
+        }
+    }
 
     #[test]
     fn an_upgrade_requires_both_headers() {
