@@ -102,12 +102,18 @@ impl Cluster {
     }
 
     /// Records the nodes' pod CIDRs, and lets policies select their ingress proxies like ingress controller
-    /// pods.
+    /// pods. Only the built-in pod network reserves an address for the proxy. flannel uses the same address for
+    /// all of a node's traffic to remote pods, including connections to node ports.
     pub fn put_nodes<'a>(&mut self, nodes: impl Iterator<Item = &'a Node>) -> bool {
         let (mut proxies, mut networks) = (BTreeSet::new(), HashMap::new());
+        let mut addresses: BTreeSet<IpAddr> = BTreeSet::new();
         for node in nodes {
-            proxies.extend(proxies_of(node));
+            let pairs = proxies_of(node);
             let is_built_in = node.metadata.labels.iter().any(|labels| labels.contains_key(BUILT_IN_NETWORK));
+            if is_built_in {
+                addresses.extend(pairs.iter().map(|(_, proxy)| *proxy));
+            }
+            proxies.extend(pairs);
             let network = NodeNetwork { is_built_in, pod_cidrs: pod_cidrs(node).collect() };
             networks.extend(node.metadata.name.clone().map(|name| (name, network)));
         }
@@ -115,7 +121,6 @@ impl Cluster {
             return false;
         }
         self.networks = networks;
-        let addresses: BTreeSet<IpAddr> = proxies.iter().map(|(_, proxy)| *proxy).collect();
         for (namespace, name) in PROXY_IDENTITIES {
             let labels = [("name", name), ("instance", name), ("component", "controller")];
             let labels = labels.map(|(key, value)| (format!("app.kubernetes.io/{key}"), value.to_owned()));

@@ -113,33 +113,39 @@ fn check(what: &str, policies: &[(&str, Value)], open: &[&str], closed: &[&str])
     }
 }
 
+/// Returns node `n1` with the address 192.0.2.1 and the pod CIDR 10.1.1.0/24, and so on.
+fn numbered_node(number: u8, is_built_in: bool) -> k8s_openapi::api::core::v1::Node {
+    let labels = is_built_in.then(|| json!({api::identity::BUILT_IN_NETWORK: "true"}));
+    let status = json!({"addresses": [{"type": "InternalIP", "address": format!("192.0.2.{number}")}]});
+    let node = json!({"metadata": {"name": format!("n{number}"), "labels": labels},
+        "spec": {"podCIDRs": [format!("10.1.{number}.0/24")]}, "status": status});
+    serde_json::from_value(node).unwrap()
+}
+
 #[test]
 fn policies_name_the_ingress_proxies_of_all_nodes() {
-    let node = |number: u8| -> k8s_openapi::api::core::v1::Node {
-        let status = json!({"addresses": [{"type": "InternalIP", "address": format!("192.0.2.{number}")}]});
-        serde_json::from_value(
-            json!({"spec": {"podCIDRs": [format!("10.0.{number}.0/24")]}, "status": status}),
-        )
-        .unwrap()
-    };
     let named = |namespace: &str, name: &str| {
         json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
             "podSelector": {"matchLabels": {"app.kubernetes.io/name": name}}})
     };
-    for (peer, expect) in [
-        (named("kube-system", "kontiki-ingress"), [true, true, false]),
-        (named("ingress-nginx", "ingress-nginx"), [true, true, false]),
-        (named("kube-system", "other"), [false; 3]),
-        (json!({"podSelector": {}}), [false; 3]),
-        (json!({"ipBlock": {"cidr": "192.0.2.2/32"}}), [false, true, true]),
+    for (is_built_in, peer, expect) in [
+        (true, named("kube-system", "kontiki-ingress"), [true, true, false]),
+        (true, named("ingress-nginx", "ingress-nginx"), [true, true, false]),
+        (true, named("kube-system", "other"), [false; 3]),
+        (true, json!({"podSelector": {}}), [false; 3]),
+        (true, json!({"ipBlock": {"cidr": "192.0.2.2/32"}}), [false, true, true]),
+        (false, named("kube-system", "kontiki-ingress"), [false; 3]),
+        (false, named("ingress-nginx", "ingress-nginx"), [false; 3]),
+        (false, json!({"ipBlock": {"cidr": "192.0.2.2/32"}}), [false, true, true]),
     ] {
+        let node = |number: u8| numbered_node(number, is_built_in);
         let mut cluster = cluster();
         cluster.put_namespace("kube-system", None);
         assert!(
             cluster.put_nodes([node(1), node(2)].iter()) && !cluster.put_nodes([node(2), node(1)].iter())
         );
         put_policy(&mut cluster, "x/p", &json!({"podSelector": {}, "ingress": [{"from": [peer]}]}));
-        let found = ["10.0.1.0", "10.0.2.0", "192.0.2.2"]
+        let found = ["10.1.1.0", "10.1.2.0", "192.0.2.2"]
             .map(|from| reaches(&cluster, &format!("{from} > x/a tcp 80")));
         assert_eq!(found, expect, "{peer}");
     }
