@@ -148,6 +148,19 @@ impl Cluster {
         &self.proxies
     }
 
+    /// Returns pairs of a node's address and the gateway of its pods, if it uses a CNI plugin. The node connects
+    /// to its own pods from the gateway, which the `host-local` plugin puts after the network address.
+    pub fn gateways(&self, node: &str) -> Vec<(IpAddr, IpAddr)> {
+        let Some(network) = self.networks.get(node).filter(|network| !network.is_built_in) else {
+            return Vec::new();
+        };
+        let with_node = |cidr: &IpNet| {
+            let (own, _) = self.proxies.iter().find(|(_, proxy)| *proxy == IngressProxy::address(cidr))?;
+            Some((*own, cidr.hosts().find(|host| *host != cidr.network())?))
+        };
+        network.pod_cidrs.iter().filter_map(with_node).collect()
+    }
+
     /// Returns the ports on which the local ingress proxy listens.
     pub fn proxy_ports(&self) -> &BTreeSet<(Protocol, u16)> {
         &self.proxy_ports

@@ -28,6 +28,9 @@ pub fn plan(cluster: &Cluster, node: &str) -> RuleSet {
         return RuleSet::default();
     }
     let pods = cluster.addressed_pods(node);
+    let mut gateways = cluster.gateways(node);
+    // A plugin with its own IPAM may have given the address to a pod.
+    gateways.retain(|(_, gateway)| !pods.values().flatten().any(|pod| pod.addresses.contains(gateway)));
     let mut plan =
         RuleSet { is_enforced: true, proxy_ports: cluster.proxy_ports().clone(), ..RuleSet::default() };
     for (namespace, all) in &pods {
@@ -35,7 +38,8 @@ pub fn plan(cluster: &Cluster, node: &str) -> RuleSet {
         plan.pods.extend(local.iter().flat_map(|pod| &pod.addresses));
         if !local.is_empty() {
             let (budget, sets) = (Budget::default(), BTreeMap::new());
-            Namespace { name: namespace, cluster, pods: &pods, budget, sets }.plan(&local, &mut plan);
+            Namespace { name: namespace, cluster, pods: &pods, gateways: &gateways, budget, sets }
+                .plan(&local, &mut plan);
         }
     }
     plan
@@ -54,6 +58,8 @@ struct Namespace<'a> {
     name: &'a str,
     cluster: &'a Cluster,
     pods: &'a Pods<'a>,
+    /// This node's [`Cluster::gateways`].
+    gateways: &'a [(IpAddr, IpAddr)],
     budget: Budget,
     /// All nftables sets generated for the namespace, including those of policies that were later skipped for
     /// exceeding a limit.
@@ -170,6 +176,7 @@ impl<'a> Namespace<'a> {
             pods.extend(
                 proxies
                     .iter()
+                    .chain(self.gateways)
                     .filter(|(node, _)| policy_rule.blocks.contains(*node))
                     .map(|(_, proxy)| *proxy),
             );

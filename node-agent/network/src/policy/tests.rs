@@ -152,6 +152,25 @@ fn policies_name_the_ingress_proxies_of_all_nodes() {
 }
 
 #[test]
+fn with_a_cni_plugin_a_block_with_a_node_admits_the_gateway_of_its_own_pods() {
+    for (is_built_in, cidr, pod_address, source, expected) in [
+        (false, "192.0.2.1/32", "10.1.1.9", "10.1.1.1", true),
+        (false, "192.0.2.1/32", "10.1.1.1", "10.1.1.1", false),
+        (false, "192.0.2.2/32", "10.1.1.9", "10.1.1.1", false),
+        (false, "192.0.2.0/24", "10.1.1.9", "10.1.2.1", false),
+        (true, "192.0.2.1/32", "10.1.1.9", "10.1.1.1", false),
+    ] {
+        let mut cluster = cluster();
+        cluster.put_nodes([1, 2].map(|number| numbered_node(number, is_built_in)).iter());
+        put_pod(&mut cluster, "y", "d", json!({"node": "n2", "ips": [pod_address]}));
+        let ingress = json!([{"from": [{"ipBlock": {"cidr": cidr}}]}]);
+        put_policy(&mut cluster, "x/p", &json!({"podSelector": {}, "ingress": ingress}));
+        let found = reaches(&cluster, &format!("{source} > x/a tcp 80"));
+        assert_eq!(found, expected, "{is_built_in} {cidr} {pod_address} {source}");
+    }
+}
+
+#[test]
 fn policy_types_select_the_isolated_directions() {
     check("no policy", &[], &["y/a > x/a tcp 80", "x/a > 1.1.1.1 udp 53"], &[]);
     check(
