@@ -184,12 +184,14 @@ pub fn route_services(cluster: &Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-/// Masquerades the nodes' outbound traffic, so that they can pull images.
-fn masquerade(table: &str, subnet: Ipv4Net) -> Result<(), Error> {
+/// Masquerades the nodes' outbound traffic, so that they can pull images. The table is named after the bridge.
+///
+/// With `br_netfilter`, the rule also sees traffic between the nodes, whose destination may be a pod.
+fn masquerade(bridge: &str, subnet: Ipv4Net) -> Result<(), Error> {
     let rules = format!(
-        "add table ip {table}\ndelete table ip {table}\n\
-         table ip {table} {{\n\tchain postrouting {{\n\t\ttype nat hook postrouting priority srcnat;\n\
-         \t\tip saddr {subnet} ip daddr != {subnet} masquerade\n\t}}\n}}\n"
+        "add table ip {bridge}\ndelete table ip {bridge}\n\
+         table ip {bridge} {{\n\tchain postrouting {{\n\t\ttype nat hook postrouting priority srcnat;\n\
+         \t\tip saddr {subnet} oifname != \"{bridge}\" masquerade\n\t}}\n}}\n"
     );
     output(&["nft", "-f", "-"], &rules).map(drop)
 }

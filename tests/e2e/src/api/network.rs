@@ -2,7 +2,8 @@
 
 use std::{
     io::{Read, Write},
-    net::TcpStream,
+    net::{IpAddr, SocketAddr, TcpStream},
+    time::Duration,
 };
 
 use anyhow::{Context, ensure};
@@ -99,7 +100,20 @@ fn check(cluster_cidr: &str, families: &[&str]) -> anyhow::Result<()> {
     )?;
     expect("stranger", &nodes[1], 80, "no answer")?;
     expect("friend", &nodes[1], 80, "Hello from Kontiki")?;
-    Ok(())
+    check_node_source(&cluster, nodes[1].parse()?)
+}
+
+/// Checks that a node port's traffic reaches the pod `web` on another node with the address of `node`.
+fn check_node_source(cluster: &Cluster, node: IpAddr) -> anyhow::Result<()> {
+    let cidr = format!("{node}/{}", if node.is_ipv4() { 32 } else { 128 });
+    cluster.apply(
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "node"},
+        "spec": {"podSelector": {"matchLabels": {"app": "web"}}, "ingress": [{"from": [{"ipBlock": {"cidr": cidr}}]}]}}),
+    )?;
+    wait_for("a policy that allows a node admits the clients of its node port", || {
+        TcpStream::connect_timeout(&SocketAddr::new(node, 30080), Duration::from_secs(2))?;
+        Ok(())
+    })
 }
 
 /// Tests the ingress proxy. On entry, the pod `web` must have a NetworkPolicy that does not yet allow traffic
