@@ -283,22 +283,25 @@ pub fn bridge_group(interface_group: u32) -> u32 {
     interface_group ^ (1 << 24)
 }
 
-/// Moves the bridges among `names` to the [`bridge_group`], by which policy rules recognize them. Skips a
-/// bridge with ports other than veths, because it also carries the traffic of a LAN or of virtual machines.
+/// Moves the bridges among `names` to the [`bridge_group`], by which policy rules recognize them. A bridge with
+/// ports other than veths stays out of the group or leaves it, because it also carries the traffic of a LAN or of
+/// virtual machines.
 pub async fn group_bridges(options: &Options, names: Vec<String>) -> Result<()> {
     let group = bridge_group(options.interface_group());
     thread::run(None, move |handle| async move {
         for name in names {
             let Some(link) = find(&handle, &name).await? else { continue };
-            if !is_kind(&link, InfoKind::Bridge) || link.attributes.contains(&LinkAttribute::Group(group)) {
+            if !is_kind(&link, InfoKind::Bridge) {
                 continue;
             }
             let all = handle.link().get().execute().try_collect::<Vec<LinkMessage>>().await;
             let all = all.map_err(Error::netlink("listing network interfaces"))?;
             let controller = LinkAttribute::Controller(link.header.index);
             let mut ports = all.iter().filter(|port| port.attributes.contains(&controller));
-            if ports.all(|port| is_kind(port, InfoKind::Veth)) {
-                let change = LinkUnspec::new_with_index(link.header.index).link_group(group).build();
+            let has_only_pods = ports.all(|port| is_kind(port, InfoKind::Veth));
+            if has_only_pods != link.attributes.contains(&LinkAttribute::Group(group)) {
+                let wanted = if has_only_pods { group } else { 0 };
+                let change = LinkUnspec::new_with_index(link.header.index).link_group(wanted).build();
                 update(&handle, change, &format!("setting the group of {name}")).await?;
             }
         }

@@ -62,7 +62,8 @@ fn pods_on_a_bridge_reach_each_other_only_at_addresses_that_policies_cover() {
         dns_address: [10, 96, 0, 10].into(),
         proxy_user: 60_580,
     };
-    attach(&node, &PodNetwork::new(options).unwrap(), "pod");
+    let network = PodNetwork::new(options).unwrap();
+    attach(&node, &network, "pod");
 
     let uncovered = ["[fe80::3%eth0]:7", "[ff02::1%eth0]:7", "10.0.0.255:7"];
     for address in uncovered {
@@ -90,4 +91,7 @@ fn pods_on_a_bridge_reach_each_other_only_at_addresses_that_policies_cover() {
             assert!(!arrives(&pods, address), "{address} with {known:?}");
         }
     }
+    ip(&node, "link add late master pods type vxlan id 2 dstport 4789");
+    attach(&node, &network, "next");
+    wait_for("a bridge that has gained an uplink", || arrives(&pods, "10.0.0.3:7"));
 }
