@@ -200,6 +200,42 @@ async fn a_stateful_set_returns_only_with_its_claims() {
 }
 
 #[tokio::test]
+async fn every_restore_that_adds_a_replica_restores_its_claim_first() {
+    for is_scaled in [true, false] {
+        let (fixture, _) = Fixture::failing_with(Reason::Forbidden).await;
+        let (path, claim) =
+            (format!("{APPS}/statefulsets/a"), format!("{CORE}/persistentvolumeclaims/data-a-0"));
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+        let templates = json!([{"metadata": {"name": "data"}, "spec": spec}]);
+        let set = |replicas: i32| {
+            workload("StatefulSet", "db", json!({"replicas": replicas, "volumeClaimTemplates": templates}))
+        };
+        fixture.apply(&path, set(1)).await;
+        fixture
+            .apply(&claim, json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": spec}))
+            .await;
+        let request = if is_scaled {
+            fixture.apply(&path, set(0)).await;
+            fixture.call("DELETE", &claim).await;
+            "rollback?resource=sts&name=a".to_owned()
+        } else {
+            // The claim is terminating at the restore point of the namespace.
+            fixture.call("DELETE", &claim).await;
+            let revision = fixture.call("GET", &claim).await["metadata"]["resourceVersion"].take();
+            fixture.call("DELETE", &path).await;
+            format!("undelete?to={}", revision.as_str().unwrap())
+        };
+        let mut released = fixture.call("GET", &claim).await;
+        released["metadata"]["finalizers"] = json!([]);
+        fixture.send("PUT", &claim, released).await.unwrap();
+
+        let report = fixture.restore(&request).await;
+        let names: Vec<&str> = report.steps.iter().map(|step| step.object.name.as_str()).collect();
+        assert!(report.complete && names == ["data-a-0", "a"], "{report:?}");
+    }
+}
+
+#[tokio::test]
 async fn a_job_that_finished_after_the_moment_is_not_rerun() {
     // If no Job history is retained, the Job's outcome is unknown. `undelete` then reports an incomplete
     // result, and `history` reports a gap.

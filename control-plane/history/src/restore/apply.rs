@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::{
     content, is_container, is_definitions,
     load::{Gap, find, get},
-    plan::{Key, Task, claim_ordinal},
+    plan::{Key, Task, needs_claim},
     volumes::{self, Reservation, Reserved},
 };
 use crate::{
@@ -128,9 +128,7 @@ impl<'a> Writer<'a> {
                 _ if Instant::now() >= deadline => {
                     Err(Status::timeout("the request timed out: repeat it to restore the remaining objects"))
                 }
-                (Verb::Create, Some(then), _)
-                    if missing_claims.iter().any(|claim| claim_ordinal(key, then, claim).is_some()) =>
-                {
+                _ if missing_claims.iter().any(|claim| needs_claim(key, item, claim)) => {
                     let why = "one of its claims was not restored, so a pod would get an empty volume";
                     Err(Status::failure(Reason::Conflict, why))
                 }

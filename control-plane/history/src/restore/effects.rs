@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{
     content, credentials, is_container,
-    plan::{Item, Items, Key, Task, claim_ordinal},
+    plan::{Item, Items, Key, Task, claim_ordinal, ordinals},
 };
 use crate::wire::Verb;
 
@@ -148,10 +148,7 @@ fn review_volume(task: &mut Task<'_>, then: &Value, now: Option<&Value>) {
 /// The claims that the StatefulSet controller may delete under the spec `next`, but not under the spec `now`.
 fn scaled_away<'a>(key: &Key, next: &Value, now: Option<&Value>, present: &'a Items) -> Vec<&'a Key> {
     let deletes = |set: &Value, ordinal: i64| {
-        let spec = &set["spec"];
-        let start = spec["ordinals"]["start"].as_i64().unwrap_or(0);
-        let wanted = start..start.saturating_add(spec["replicas"].as_i64().unwrap_or(1));
-        spec[RETENTION]["whenScaled"] == "Delete" && !wanted.contains(&ordinal)
+        set["spec"][RETENTION]["whenScaled"] == "Delete" && !ordinals(set).contains(&ordinal)
     };
     let is_lost = |ordinal| deletes(next, ordinal) && now.is_none_or(|now| !deletes(now, ordinal));
     claims(key, next, present)

@@ -101,8 +101,14 @@ impl<'a> Loader<'a> {
         if then.is_none() && (with_contents || is_container(&root.resource)) {
             return Err(absent());
         }
+        let is_rescaled = then.as_ref().zip(now.as_ref()).is_some_and(|(then, now)| {
+            then["spec"]["volumeClaimTemplates"].is_array() && plan::ordinals(then) != plan::ordinals(now)
+        });
         self.items.insert(root.clone(), Item::new(&row, then, now));
         if !with_contents {
+            if is_rescaled && root.resource.to_string() == effects::STATEFUL_SETS {
+                Box::pin(self.claims_in(&rows, &root.namespace)).await?;
+            }
             return Ok(());
         }
         if is_namespaces(&root.resource) {
@@ -110,9 +116,14 @@ impl<'a> Loader<'a> {
             kinds.retain(|new| rows.iter().all(|old| old.group_resource() != new.group_resource()));
             kinds.extend(rows);
             kinds.retain(|row| row.namespaced);
+            let mut claims = Vec::new();
             for row in &kinds {
-                self.kind(row, &root.name).await?;
+                let terminating = self.kind(row, &root.name).await?;
+                if content::is_claims(&row.group_resource()) {
+                    claims.extend(terminating.into_iter().map(|key| (key, row.clone())));
+                }
             }
+            Box::pin(self.claims(claims)).await?;
         } else {
             for row in &rows {
                 if is_definitions(&root.resource) && row.group_resource().to_string() == root.name {
@@ -165,10 +176,11 @@ impl<'a> Loader<'a> {
         Ok(affected)
     }
 
-    /// Loads all objects of a kind, except those that a controller routinely creates and replaces.
-    async fn kind(&mut self, row: &Arc<Resource>, namespace: &str) -> Result<(), Status> {
+    /// Loads all objects of a kind, except those that a controller routinely creates and replaces. Returns
+    /// those that were left out because they were terminating at the restore point.
+    async fn kind(&mut self, row: &Arc<Resource>, namespace: &str) -> Result<Vec<Key>, Status> {
         if NEVER.contains(&row.group_resource().to_string().as_str()) {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let mut then = match self.past.catalog().get(&row.gvr()) {
             Some(_) => self.list_past(row, namespace, is_relevant).await?,
@@ -228,7 +240,7 @@ impl<'a> Loader<'a> {
                 self.items.insert(key, Item { author, ..Item::new(row, None, now) });
             }
         }
-        Ok(())
+        Ok(then.terminating)
     }
 
     /// Determines [`Item::author`] for an object.
@@ -301,23 +313,39 @@ impl<'a> Loader<'a> {
         Box::pin(self.claims(claims)).await
     }
 
+    /// Runs [`Self::claims`] on all claims that a namespace had.
+    async fn claims_in(&mut self, rows: &[Arc<Resource>], namespace: &str) -> Result<(), Status> {
+        let Some(row) = rows.iter().find(|row| content::is_claims(&row.group_resource())) else {
+            return Ok(());
+        };
+        let Listing { outlines, terminating, gaps, .. } =
+            self.list_past(row, namespace, |_, _| false).await?;
+        self.gaps.extend(gaps);
+        let candidates = outlines.into_keys().chain(terminating).map(|key| (key, row.clone())).collect();
+        self.claims(candidates).await
+    }
+
     /// Loads the `candidates` that belonged to a loaded StatefulSet and have been deleted since. Without them,
     /// its pods would get empty volumes.
     async fn claims(&mut self, mut candidates: Vec<(Key, Arc<Resource>)>) -> Result<(), Status> {
-        let states = self.items.iter().filter_map(|(key, item)| Some((key, item.then.as_ref()?)));
-        let sets: Vec<(&Key, &Value)> =
-            states.filter(|(key, _)| key.resource.to_string() == effects::STATEFUL_SETS).collect();
+        let sets: Vec<(&Key, &Item)> =
+            self.items.iter().filter(|(key, _)| key.resource.to_string() == effects::STATEFUL_SETS).collect();
         candidates.retain(|(claim, _)| {
-            !self.items.contains_key(claim)
-                && sets.iter().any(|(key, set)| plan::claim_ordinal(key, set, claim).is_some())
+            self.items.get(claim).is_none_or(|item| item.then.is_none())
+                && sets.iter().any(|(key, set)| match (self.mode, &set.then) {
+                    (Mode::Undelete, Some(then)) => plan::claim_ordinal(key, then, claim).is_some(),
+                    // A running replica may have been given a new claim on purpose.
+                    (Mode::Rollback, _) | (_, None) => plan::needs_claim(key, set, claim),
+                })
         });
         for (key, row) in candidates {
             let (then, now) = (find(self.past, &row, &key).await?, find(self.present, &row, &key).await?);
             let is_intact = (then.as_ref().zip(now.as_ref()))
                 .is_some_and(|(then, now)| meta::uid(then) == meta::uid(now) && !meta::is_terminating(now));
-            if !is_intact {
-                self.charge(then.iter().chain(&now).map(|object| object.to_string().len()).sum())?;
-                self.items.insert(key, Item::new(&row, then, now));
+            let item = Item::new(&row, then, now);
+            if !is_intact || plan::is_leaving_with_pod(&key, &item) {
+                self.charge(item.then.iter().chain(&item.now).map(|object| object.to_string().len()).sum())?;
+                self.items.insert(key, item);
             }
         }
         Ok(())

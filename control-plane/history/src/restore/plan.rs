@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     fmt,
+    ops::Range,
     sync::Arc,
 };
 
@@ -370,13 +371,34 @@ pub fn pending_deletions(items: &Items) -> HashSet<&Key> {
         for (key, now) in existing() {
             let is_abandoned = content::owners(now).next().is_some()
                 && content::owner_uids(now).all(|uid| gone.contains(uid));
-            if is_abandoned || meta::is_terminating(now) {
+            if is_abandoned || meta::is_terminating(now) || is_leaving_with_pod(key, &items[key]) {
                 gone.insert(meta::uid(now));
                 dying.insert(key);
             }
         }
     }
     dying
+}
+
+/// Whether a StatefulSet has handed this claim to the pod that it is scaling down, so that both are deleted.
+pub fn is_leaving_with_pod(key: &Key, item: &Item) -> bool {
+    let holds_state = |state: &Value| content::holds_state(&key.resource, state);
+    content::is_claims(&key.resource)
+        && item.then.as_ref().is_some_and(holds_state)
+        && item.now.as_ref().is_some_and(|now| !holds_state(now))
+}
+
+/// Returns the ordinals of a StatefulSet's replicas.
+pub fn ordinals(set: &Value) -> Range<i64> {
+    let start = set["spec"]["ordinals"]["start"].as_i64().unwrap_or(0);
+    start..start.saturating_add(set["spec"]["replicas"].as_i64().unwrap_or(1))
+}
+
+/// Whether restoring `item` recreates the StatefulSet of `claim`, or scales it up to the claim's replica.
+pub fn needs_claim(key: &Key, item: &Item, claim: &Key) -> bool {
+    let Some(then) = &item.then else { return false };
+    let Some(ordinal) = claim_ordinal(key, then, claim) else { return false };
+    item.now.as_ref().is_none_or(|now| ordinals(then).contains(&ordinal) && !ordinals(now).contains(&ordinal))
 }
 
 /// Returns the ordinal of the replica that uses `claim`, if it is a claim of the StatefulSet `set`. Only the
@@ -390,18 +412,18 @@ pub fn claim_ordinal(key: &Key, set: &Value, claim: &Key) -> Option<i64> {
     })
 }
 
-/// Finds a PVC or Secret that is still being deleted while the plan recreates its owner or its StatefulSet.
+/// Finds a PVC or Secret that is still being deleted while the plan recreates its owner or its replica.
 /// Once the deletion completes, a controller would replace the object with an empty one.
 pub fn blocking_deletion<'a>(items: &'a Items, tasks: &[Task<'_>]) -> Option<&'a Key> {
     let creations = tasks.iter().filter(|task| task.verb == Verb::Create);
-    let created: Vec<(&Key, &Value)> =
-        creations.filter_map(|task| Some((task.key, task.item.then.as_ref()?))).collect();
-    let uids: HashSet<&str> = created.iter().map(|(_, then)| meta::uid(then)).collect();
+    let uids: HashSet<&str> = creations.filter_map(|task| task.item.then.as_ref()).map(meta::uid).collect();
     let is_needed = |key: &&Key| {
         items[*key].then.as_ref().is_some_and(|then| {
             content::holds_state(&key.resource, then)
                 && (content::owner_uids(then).any(|uid| uids.contains(uid))
-                    || created.iter().any(|(set_key, set)| claim_ordinal(set_key, set, key).is_some()))
+                    || tasks
+                        .iter()
+                        .any(|task| task.verb != Verb::Skip && needs_claim(task.key, task.item, key)))
         })
     };
     pending_deletions(items).into_iter().filter(is_needed).min()

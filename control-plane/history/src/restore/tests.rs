@@ -331,3 +331,20 @@ fn a_stateful_set_does_not_return_while_its_claim_is_terminating() {
         assert_eq!(blocking_deletion(&all, &tasks(&all, Mode::Undelete, false, "db")).is_some(), is_obstacle);
     }
 }
+
+#[test]
+fn a_rollback_does_not_add_a_replica_whose_claim_is_being_deleted() {
+    let claim = object("data-db-1", "", json!({}));
+    let (mut terminating, mut leaving) = (claim.clone(), claim.clone());
+    terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    leaving["metadata"]["ownerReferences"] = json!([{"kind": "Pod", "uid": "pod", "controller": true}]);
+    for (now, replicas, is_obstacle) in
+        [(&terminating, 1, true), (&leaving, 1, true), (&claim, 1, false), (&terminating, 3, false)]
+    {
+        let all = items(vec![
+            changed("statefulsets", "db", set(2, "Delete"), set(replicas, "Delete")),
+            ("persistentvolumeclaims", Some(claim.clone()), Some(now.clone())),
+        ]);
+        assert_eq!(blocking_deletion(&all, &tasks(&all, Mode::Rollback, false, "db")).is_some(), is_obstacle);
+    }
+}
