@@ -10,14 +10,17 @@ use crate::{
 };
 
 /// Fields excluded from diffs because every write changes them or because they duplicate other fields. The
-/// last-applied annotation would also expose the values of a Secret.
-const BOOKKEEPING: [&str; 6] = [
+/// last-applied annotation would also expose the values of a Secret. The hub of a cluster set updates its
+/// annotations right after a user's change, so they would otherwise be the last change that a rollback reverts.
+const BOOKKEEPING: [&str; 8] = [
     "metadata.resourceVersion",
     "metadata.generation",
     "metadata.managedFields",
     "metadata.creationTimestamp",
     r#"metadata.annotations["deployment.kubernetes.io/revision"]"#,
     r#"metadata.annotations["kubectl.kubernetes.io/last-applied-configuration"]"#,
+    r#"metadata.annotations["multicluster.kontiki.io/local-replicas"]"#,
+    r#"metadata.annotations["multicluster.kontiki.io/placed-by"]"#,
 ];
 
 /// Comparison options.

@@ -411,6 +411,9 @@ mod tests {
         assert_eq!(meaning(Action::Deleted, Some(&live), None), Some(Action::Deleted));
         let ready = json!({"metadata": {}, "spec": {"a": 1}, "status": {"ready": true}});
         assert_eq!(meaning(Action::Updated, Some(&live), Some(&ready)), None);
+        let mut placed = live.clone();
+        placed["metadata"]["annotations"] = json!({"multicluster.kontiki.io/local-replicas": "1", "multicluster.kontiki.io/placed-by": "web"});
+        assert_eq!(meaning(Action::Updated, Some(&live), Some(&placed)), None);
         let other = json!({"metadata": {}, "spec": {"a": 2}});
         assert_eq!(meaning(Action::Updated, Some(&live), Some(&other)), Some(Action::Updated));
         assert_eq!(meaning(Action::Updated, None, Some(&other)), Some(Action::Updated));

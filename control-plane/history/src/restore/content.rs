@@ -52,6 +52,12 @@ const PROVISIONING: [&[&str]; 4] = [
 /// Fields of a local volume that follow its data through moves and expansions.
 const LOCAL_DATA: [&[&str]; 3] = [&["spec", "nodeAffinity"], &["spec", "local"], &["spec", "capacity"]];
 
+/// The hub's part of a placed Deployment, which only its Placement may change.
+const PLACEMENT: [&[&str]; 2] = [
+    &["metadata", "annotations", "multicluster.kontiki.io/local-replicas"],
+    &["metadata", "annotations", "multicluster.kontiki.io/placed-by"],
+];
+
 const ADDRESSES: [&[&str]; 2] = [&["spec", "clusterIP"], &["spec", "clusterIPs"]];
 
 const DERIVED: [&str; 5] =
@@ -183,6 +189,7 @@ pub fn for_update(resource: &GroupResource, then: &Value, now: &Value) -> Value 
     let has_address = |service: &Value| service["spec"]["type"] != "ExternalName";
     match resource.to_string().as_str() {
         "services" if has_address(then) && has_address(now) => kept.extend(ADDRESSES),
+        "deployments.apps" => kept.extend(PLACEMENT),
         // A PVC cannot shrink, so keep its current spec.
         "persistentvolumeclaims" => {
             kept.extend(PROVISIONING);
@@ -366,6 +373,16 @@ mod tests {
             &service("new", "10.0.0.2", 81),
         );
         assert_eq!(updated, service("new", "10.0.0.2", 80));
+    }
+
+    #[test]
+    fn an_update_keeps_the_share_of_a_placed_deployment() {
+        let deployment = |share: &str, replicas: i32| {
+            let annotations = json!({"multicluster.kontiki.io/local-replicas": share});
+            json!({"metadata": {"annotations": annotations}, "spec": {"replicas": replicas}})
+        };
+        let updated = for_update(&resource("apps", "deployments"), &deployment("2", 4), &deployment("0", 0));
+        assert_eq!(updated, deployment("0", 4));
     }
 
     #[test]
