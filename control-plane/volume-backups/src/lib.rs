@@ -80,5 +80,10 @@ pub fn serve(
         Arc::new(endpoint::Endpoint { access: access.clone(), storage: storage.clone(), quotas }),
     );
     let interval = if has_location { DEFAULT_INTERVAL } else { Duration::ZERO };
-    (Controller::new(storage.clone(), placement, interval), Box::pin(storage.maintain()))
+    let controller = Controller::new(storage.clone(), placement, interval);
+    let awaiting = storage.clone().await_share(access.registry().clone());
+    let task = async move {
+        futures::future::join(awaiting, storage.maintain()).await;
+    };
+    (controller, Box::pin(task))
 }

@@ -241,7 +241,7 @@ pub(super) fn message(operation: &VolumeOperation) -> &str {
     operation.status.conditions.get(VolumeOperation::COMPLETE).map_or("", |complete| &complete.message)
 }
 
-fn cached<K: Object>(registry: &Registry) -> Option<Vec<K>> {
+pub(super) fn cached<K: Object>(registry: &Registry) -> Option<Vec<K>> {
     let resource = resource_of::<K>();
     if registry.catalog().get(&resource).is_none() {
         return Some(Vec::new());

@@ -37,7 +37,7 @@ pub enum Error {
     NoQuorum,
     /// The directory looks like an empty mount point. Contains it, and the file that records its earlier use.
     #[error(
-        "{0} no longer has the cluster's backups: mount the share, or delete {1} to use the directory as it is"
+        "{0} does not have the cluster's backups: mount the share, or delete {1} to use the directory as it is"
     )]
     Unmounted(PathBuf, PathBuf),
     /// The backup thread panicked.

@@ -231,6 +231,15 @@ pub fn check_mounted(location: &str, data_dir: &Path) -> Result<(), Error> {
     if had_id && !has_id { Err(Error::Unmounted(dir.to_owned(), record)) } else { Ok(()) }
 }
 
+/// Makes [`check_mounted`] require an identity in `location`, which other servers use as a share. Does nothing if
+/// this server has any share mounted there.
+pub fn expect_share(location: &str, data_dir: &Path) -> Result<(), Error> {
+    if !super::is_remote(location, data_dir) {
+        write_private(&data_dir.join(STATE).join(IDENTIFIED), location.as_bytes())?;
+    }
+    Ok(())
+}
+
 fn check_free_space(dir: &Path, bytes: u64) -> Result<(), Error> {
     let free = free_bytes(dir).map_err(failed("check free space in", dir))?;
     let needed = bytes.saturating_add(FREE_BYTES_MIN);

@@ -47,7 +47,7 @@ pub use archive::{Manifest, Verified};
 pub use choice::choose;
 pub use error::Error;
 pub use key::Key;
-pub use location::{Entry, FREE_BYTES_MIN, ID, Location, check_mounted};
+pub use location::{Entry, FREE_BYTES_MIN, ID, Location, check_mounted, expect_share};
 pub use recovery::{open_source, restore_into};
 pub use remote::is_remote;
 pub use s3::S3Error;

@@ -29,6 +29,7 @@ use operations::{
     files::free_bytes,
 };
 use parking_lot::Mutex;
+use registry::Registry;
 use tokio::{
     process::Command,
     sync::Semaphore,
@@ -37,7 +38,7 @@ use tokio::{
 };
 
 use self::directory::{Threads, if_exists, list_files, read_file, write_file};
-use super::Error;
+use super::{Error, resources::BackupLocation, summary::cached};
 
 /// Maximum file size. restic's packs are about 16 MiB by default.
 pub(super) const FILE_BYTES_MAX: usize = 32 << 20;
@@ -54,6 +55,8 @@ pub(super) const NODE_LOCKS: &str = "node-locks";
 /// The directory in which each server keeps a file up to date, to show that it shares the location.
 const SERVERS: &str = "/identity/servers";
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(300);
+/// How often a server looks whether its directory should be a share. Its first backup is due after a minute.
+const SHARE_CHECK_PERIOD: Duration = Duration::from_secs(5);
 
 /// The server that accesses the location.
 pub(super) struct Server {
@@ -121,6 +124,40 @@ impl Storage {
             }
             tokio::time::sleep(ANNOUNCE_PERIOD).await;
         }
+    }
+
+    /// Waits until the cluster reports a share at this server's location. A server that joins without having
+    /// mounted it could not otherwise tell the empty mount point from a new location.
+    pub(super) async fn await_share(self: Arc<Self>, registry: Registry) {
+        while self.server.has_location && self.bucket().is_none() {
+            tokio::time::sleep(SHARE_CHECK_PERIOD).await;
+            let Some(location) = cached::<BackupLocation>(&registry).and_then(|mut all| all.pop()) else {
+                continue;
+            };
+            match self.expect_share(&location).await {
+                Ok(true) => return,
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::debug!(
+                        error = client::error::chain(&error),
+                        "cannot record the backup location"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Guards this server's directory if `location` shows it to be a share, and returns whether it does.
+    pub(super) async fn expect_share(&self, location: &BackupLocation) -> Result<bool, Error> {
+        let status = &location.status;
+        let is_share = Path::new(&status.url) == Path::new(&self.options.location)
+            && status.conditions.is_true(BackupLocation::REACHABLE)
+            && status.conditions.is_true(BackupLocation::REMOTE);
+        if is_share {
+            let (path, data_dir) = (self.options.location.clone(), self.server.data_dir.clone());
+            self.threads.run("inspect", data_dir, move |dir| Ok(backup::expect_share(&path, dir))).await??;
+        }
+        Ok(is_share)
     }
 
     pub(super) async fn announce(&self) -> Result<(), Error> {

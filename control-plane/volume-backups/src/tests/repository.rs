@@ -18,7 +18,7 @@ use crate::{
     location::plan::{Space, cleanup, drop_damaged, expire, sample},
     objects::DAY,
     quota::Quotas,
-    resources::LocationSpec,
+    resources::{BackupLocation, LocationSpec},
     storage::{Server, Storage},
 };
 
@@ -402,6 +402,20 @@ async fn cluster_backups_refuse_a_directory_only_while_its_identity_is_missing()
     assert!(!is_usable(storage.url()) && is_usable("/another/location"));
     storage.create_id().await.unwrap();
     assert!(is_usable(storage.url()));
+}
+
+#[tokio::test]
+async fn cluster_backups_refuse_the_mount_point_of_a_share_that_only_other_servers_have_seen() {
+    for (suffix, is_remote, is_refused) in [("/other", true, false), ("", false, false), ("", true, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let storage = open(dir.path(), "a");
+        let mut location = BackupLocation::default();
+        location.status.url = format!("{}{suffix}", storage.url());
+        location.status.conditions.set(BackupLocation::REACHABLE, true, "Checked", "");
+        location.status.conditions.set(BackupLocation::REMOTE, is_remote, "Checked", "");
+        assert_eq!(storage.expect_share(&location).await.unwrap(), is_refused);
+        assert_eq!(backup::check_mounted(storage.url(), dir.path()).is_err(), is_refused);
+    }
 }
 
 /// Runs restic with the current key, and returns its output.
