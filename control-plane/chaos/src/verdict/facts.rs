@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::meta;
 use serde_json::Value;
 
-use super::fields::{Fields, Path, fields, identity, normalize};
+use super::fields::{Fields, Path, fields, identity, in_order, normalize};
 use crate::{Author, Recording, objects::built_in_kind, recording::Write};
 
 /// The value of a field that a client has removed from an object that it did not create.
@@ -197,8 +197,10 @@ impl Object {
 /// Returns the parts of an object that are costly to replace: the object itself, a credential, which may be in
 /// use, and a template, which restarts pods.
 fn versions(object: &Value, fields: &Fields) -> Vec<Version> {
-    let under = |prefix: &'static [&str]| {
-        fields.iter().filter(move |(keys, _)| keys.get(..prefix.len()).is_some_and(|start| start == prefix))
+    // The order counts, because the cluster also replaces pods if only their variables are reordered.
+    let under = |keys: &[&str]| {
+        let path = keys.iter().map(|key| (*key).to_owned()).collect();
+        in_order(keys.iter().fold(object, |parent, key| &parent[*key]), &path, fields).into_iter()
     };
     let mut versions = Vec::from_iter(object.is_object().then(|| (Act::Created, Path::new(), String::new())));
     match built_in_kind(object) {

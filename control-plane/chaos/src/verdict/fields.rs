@@ -61,6 +61,19 @@ pub(super) fn fields(object: &Value, rules: &[String]) -> Option<Fields> {
     (!ignored.contains(&"")).then_some(fields)
 }
 
+/// Returns the `fields` of the `value` at `path`, with list items in their actual order.
+pub(super) fn in_order<'a>(value: &Value, path: &Path, fields: &'a Fields) -> Vec<(&'a Path, &'a String)> {
+    let mut children: Vec<(String, &Value)> =
+        value.as_object().into_iter().flatten().map(|(key, child)| (key.clone(), child)).collect();
+    children.sort_by(|a, b| a.0.cmp(&b.0));
+    if let Value::Array(items) = value {
+        children.extend(list_keys(items, path).into_iter().zip(items));
+    }
+    let nested =
+        children.into_iter().flat_map(|(key, child)| in_order(child, &[&path[..], &[key]].concat(), fields));
+    fields.get_key_value(path).into_iter().chain(nested).collect()
+}
+
 /// Returns keys as the user writes them, such as `.spec.replicas`.
 pub(super) fn dotted(keys: &[String]) -> String {
     keys.iter().flat_map(|key| [".", key]).collect()

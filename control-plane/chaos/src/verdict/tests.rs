@@ -224,6 +224,17 @@ fn nothing_is_replaced_more_often_and_no_replacement_is_skipped() {
 }
 
 #[test]
+fn reordering_a_list_in_a_template_is_a_rollout() {
+    let [ab, ba] = [r#"{"name":"A"},{"name":"B"}"#, r#"{"name":"B"},{"name":"A"}"#]
+        .map(|items| format!("Deployment a spec.template.env=[{items}]"));
+    check(&[
+        [&ab, "\"", &ba, ""],
+        [&ab, "\"", &format!("{ab}; {ab}"), ""],
+        [&ab, &ba, &format!("{ab}; {ba}"), "Deployment a was rolled out 2 times, but once without faults"],
+    ]);
+}
+
+#[test]
 fn a_run_that_is_a_prefix_of_another_is_unfinished() {
     let [new, accepted, done] = ["App a x=1", "App a x=1; App a x=2", "App a x=1; App a x=2; App a x=3"];
     for (runs, unfinished, masked, disputed) in [
