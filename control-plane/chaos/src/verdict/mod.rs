@@ -226,19 +226,27 @@ fn state_differences(run: &Facts, wanted: &[Facts]) -> Vec<Difference> {
 }
 
 /// Rule 4. A masked value in a Secret must stay part of each other one that contains it in all fault-free runs.
+/// Secrets with random names share a path, and their values are in no useful order, so the copies are counted.
 fn broken_copies(run: &Facts, wanted: &[Facts]) -> Vec<Difference> {
-    let text = |facts: &Facts, path| {
-        let bytes = BASE64_STANDARD.decode(facts.values(path).first()?.trim_matches('"')).ok()?;
+    let decode = |value: &String| {
+        let bytes = BASE64_STANDARD.decode(value.trim_matches('"')).ok()?;
         // Two readings of a clock can be equal by chance.
         Some(String::from_utf8_lossy(&bytes).replace(|c: char| c.is_ascii_digit(), ""))
     };
     let keys = varying_paths(wanted)
         .filter(|path| path[0] == "Secret" && path.get(2).is_some_and(|key| key == "data"));
-    let texts = |path| wanted.iter().chain([run]).map(|facts| text(facts, path)).collect::<Option<Vec<_>>>();
-    let values: Vec<_> = keys.filter_map(|path| Some((path, texts(path)?))).collect();
+    let texts = |path: &Path| -> Vec<Vec<String>> {
+        let runs = std::iter::once(run).chain(wanted);
+        runs.map(|facts| facts.values(path).iter().filter_map(decode).collect()).collect()
+    };
+    let values: Vec<_> =
+        keys.map(|path| (path, texts(path))).filter(|(_, runs)| !runs[0].is_empty()).collect();
     let pairs = values.iter().flat_map(|original| values.iter().map(move |copy| (original, copy)));
     let broken = pairs.filter(|((_, parts), (_, wholes))| {
-        wholes.iter().zip(parts).position(|(whole, part)| !whole.contains(part)) == Some(wanted.len())
+        let copies = |run: usize| -> usize {
+            parts[run].iter().map(|part| wholes[run].iter().filter(|it| it.contains(part)).count()).sum()
+        };
+        (1..=wanted.len()).all(|other| copies(0) < copies(other))
     });
     let text = |original: &Path| format!("differs from {}, but not without faults", describe(original));
     broken.map(|((original, _), (copy, _))| ((*copy).clone(), text(original))).collect()

@@ -163,6 +163,20 @@ fn the_state_must_match_except_where_fault_free_runs_differ() {
 }
 
 #[test]
+fn copies_are_found_among_secrets_with_generated_names() {
+    let secrets = |[a, b, c, d]: [&str; 4]| {
+        format!("Secret s-*1 data.p=@{a} data.url=@me:{b}; Secret s-*2 data.p=@{c} data.url=@{d}")
+    };
+    let first = secrets(["p", "p", "q", "me:q"]);
+    let second = secrets(["r", "r", "s", "me:s"]);
+    let differs = "Secret s-* .data.url differs from Secret s-* .data.p, but not without faults";
+    check(&[
+        [&first, &second, &secrets(["t", "t", "u", "a:u"]), ""],
+        [&first, &second, &secrets(["t", "t", "u", "me:v"]), differs],
+    ]);
+}
+
+#[test]
 fn nothing_is_replaced_more_often_and_no_replacement_is_skipped() {
     let (pod, restart) = ("cluster Pod web-*1 |", "cluster Pod web-*1 | Pod web-*1 -; cluster Pod web-*2");
     let day = |day: u8| format!("Deployment a spec.template.at=2027-01-0{day}T00:00:00Z");
