@@ -146,8 +146,10 @@ impl Facts {
         }
         let original = (!is_own).then(|| before.clone());
         let object = objects.entry(uid).or_insert(Object { identity, original, ..Object::default() });
-        let finalizer = write.after["metadata"]["finalizers"][0].as_str();
-        object.finalizer = finalizer.filter(|_| meta::is_terminating(&write.after)).map(str::to_owned);
+        let finalizer = after.iter().find(|(keys, _)| keys.iter().take(2).eq(["metadata", "finalizers"]));
+        object.finalizer = finalizer
+            .filter(|_| meta::is_terminating(&write.after))
+            .map(|(_, name)| name.trim_matches('"').to_owned());
         if write.before.is_null() {
             self.set(object, Vec::new(), Some("exists"));
         }

@@ -298,6 +298,14 @@ fn a_finalizer_must_not_be_stuck_whoever_created_the_object() {
             r#"{author} App a metadata.finalizers=["f"]; App a metadata.deletionTimestamp=now"#
         ));
         assert_eq!(Expected::default().check(&run).unwrap_err().check, "finalizers");
+        for (rule, passes) in [
+            ("App.metadata.finalizers", true),
+            ("*.metadata.finalizers.f", true),
+            ("App.metadata.finalizers.g", false),
+        ] {
+            let run = Recording { ignored: vec![rule.to_owned()], ..run.clone() };
+            assert_eq!(Expected::default().check(&run).is_ok(), passes, "{rule}");
+        }
     }
 }
 
