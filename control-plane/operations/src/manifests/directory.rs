@@ -135,7 +135,7 @@ impl Listing {
     }
 }
 
-/// Parses the documents in a YAML or JSON file. Uses YAML 1.1, as kubectl does.
+/// Parses the documents in a YAML or JSON file. Like kubectl, it uses YAML 1.1 and replaces a list with its items.
 pub fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + Send + Sync>> {
     if fs::metadata(file)?.len() > limits::BYTES_MAX {
         return Err(io::Error::from(io::ErrorKind::FileTooLarge).into());
@@ -152,7 +152,15 @@ pub fn documents(file: &Path) -> Result<Vec<Value>, Box<dyn std::error::Error + 
             max_documents: limits::OBJECTS_MAX,
         },
     };
-    Ok(api::yaml::documents(&text, options).map_err(|why| why.to_string())?)
+    let mut objects = Vec::new();
+    for mut document in api::yaml::documents(&text, options).map_err(|why| why.to_string())? {
+        let is_list = document["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
+        match document.get_mut("items") {
+            Some(Value::Array(items)) if is_list => objects.append(items),
+            _ => objects.push(document),
+        }
+    }
+    Ok(objects)
 }
 
 fn objects(file: &Path) -> Result<Vec<Value>, Error> {
@@ -161,14 +169,7 @@ fn objects(file: &Path) -> Result<Vec<Value>, Error> {
     if fs::metadata(file).is_ok_and(|found| found.len() == 0) {
         return Err(Error::Empty);
     }
-    let mut objects = Vec::new();
-    for mut document in documents(file).map_err(Error::Unreadable)? {
-        let is_list = document["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
-        match document.get_mut("items") {
-            Some(Value::Array(items)) if is_list => objects.append(items),
-            _ => objects.push(document),
-        }
-    }
+    let mut objects = documents(file).map_err(Error::Unreadable)?;
     objects.retain(|object| !object.is_null());
     let is_complete = |object: &Value| {
         object["apiVersion"].is_string() && object["kind"].is_string() && !api::meta::name(object).is_empty()
@@ -196,6 +197,15 @@ fn problem(path: &Path, why: impl std::fmt::Display) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_list_is_replaced_with_its_items() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(file.path(), "{kind: List, items: [{kind: A}, {kind: B}]}\n---\nkind: AllowList\n")
+            .unwrap();
+        let objects = documents(file.path()).unwrap();
+        assert_eq!(Vec::from_iter(objects.iter().map(|it| it["kind"].clone())), ["A", "B", "AllowList"]);
+    }
 
     #[test]
     fn a_document_nested_in_a_string_is_rejected() {
