@@ -45,6 +45,8 @@ pub(super) struct Correlator {
     series: Bounded<Series>,
     similar: Bounded<Messages>,
     buckets: Bounded<Bucket>,
+    /// The suffix of the newest event's name.
+    last_suffix: u64,
 }
 
 /// State shared by all occurrences of an event.
@@ -87,9 +89,13 @@ impl Correlator {
         }
         let key =
             self.hasher.hash_one((similar, if message == report.message { message.as_str() } else { "" }));
-        // The random part distinguishes events created in the same nanosecond.
-        let suffix = || now.as_nanosecond() as u64 ^ u64::from(rand::random::<u16>());
-        let series = self.series.get_or(key, || Series { suffix: suffix(), first_at: now, count: 0 });
+        let series = self.series.get_or(key, || {
+            // Suffixes increase, because lists are sorted by name. The random part distinguishes the events of
+            // different recorders.
+            let step = 1 + u64::from(rand::random::<u16>());
+            self.last_suffix = self.last_suffix.max(now.as_nanosecond() as u64).wrapping_add(step);
+            Series { suffix: self.last_suffix, first_at: now, count: 0 }
+        });
         series.count = series.count.saturating_add(1);
         let series = *series;
         let event = self.event(report, message, series, now);
@@ -224,6 +230,16 @@ mod tests {
             Outcome::Repeat(e) => format!("{}x {}", e.count.unwrap(), e.message.unwrap()),
         };
         messages.map(|m| shown(correlator.observe(&report(&m), now))).collect()
+    }
+
+    #[test]
+    fn the_names_of_simultaneous_events_sort_in_the_order_of_their_reports() {
+        let (mut correlator, now) = (Correlator::new("c", ""), Timestamp::from_second(1000).unwrap());
+        let name = |number: u8| match correlator.observe(&report(&number.to_string()), now) {
+            Outcome::Create(event) => event.metadata.name.unwrap(),
+            Outcome::Repeat(_) | Outcome::Suppressed => panic!("event {number} is not new"),
+        };
+        assert!((0..10).map(name).is_sorted());
     }
 
     #[test]
