@@ -227,7 +227,8 @@ impl Writer {
         batch.push(outcome);
     }
 
-    /// Creates new events in one batch call. Repeats and retries are written individually, but concurrently.
+    /// Creates new events in one batch call. Repeats are written individually, but concurrently. Failed writes
+    /// are retried one at a time, so that a failing server does not receive more requests than a healthy one.
     async fn write_batch(&self, batch: Vec<Outcome>) {
         let (mut writes, mut batched, mut rest) = (Vec::new(), Vec::new(), Vec::new());
         for outcome in batch {
@@ -252,32 +253,39 @@ impl Writer {
                 Some(Err(_)) | None => true,
             });
         }
+        // A batch has each event only once, so these writes do not conflict.
+        let repeated = join_all(rest.into_iter().map(|outcome| self.write(outcome))).await;
+        batched.extend(repeated.into_iter().flatten());
         if !batched.is_empty() {
             tokio::time::sleep(retry::REQUEST.delay(1)).await;
         }
-        // A batch has each event only once, so these writes do not conflict.
-        join_all(batched.into_iter().chain(rest).map(|outcome| self.write(outcome))).await;
+        for outcome in batched {
+            self.write_with_retries(outcome).await;
+        }
     }
 
-    async fn write(&self, outcome: Outcome) {
+    async fn write_with_retries(&self, mut outcome: Outcome) {
         for attempt in 1..=TRIES_MAX {
-            let result = match &outcome {
-                Outcome::Suppressed => return,
-                Outcome::Create(event) => self.client.create::<Event>(event).await.map(|_| ()),
-                Outcome::Repeat(event) => self.bump(event).await,
-            };
-            match result {
-                Ok(()) => return,
-                Err(error) if error.status().is_some_and(|s| is_refusal(s.code)) => {
-                    debug!(error = chain(&error), "event rejected");
-                    return;
-                }
-                Err(error) if attempt == TRIES_MAX => {
-                    debug!(error = chain(&error), "event dropped after repeated failures")
-                }
-                Err(_) => tokio::time::sleep(retry::REQUEST.delay(attempt)).await,
+            let Some(failed) = self.write(outcome).await else { return };
+            outcome = failed;
+            if attempt < TRIES_MAX {
+                tokio::time::sleep(retry::REQUEST.delay(attempt)).await;
             }
         }
+        debug!("event dropped after repeated failures");
+    }
+
+    /// Makes one attempt, and returns the outcome if a retry may succeed.
+    async fn write(&self, outcome: Outcome) -> Option<Outcome> {
+        let result = match &outcome {
+            Outcome::Suppressed => return None,
+            Outcome::Create(event) => self.client.create::<Event>(event).await.map(|_| ()),
+            Outcome::Repeat(event) => self.bump(event).await,
+        };
+        let error = result.err()?;
+        debug!(error = chain(&error), "failed to write an event");
+        let is_refused = error.status().is_some_and(|status| is_refusal(status.code));
+        (!is_refused).then_some(outcome)
     }
 
     async fn bump(&self, event: &Event) -> Result<(), crate::Error> {
@@ -362,6 +370,25 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         assert_eq!(client.namespaced::<Event>("ns").list().await.unwrap().len(), limits::EVENT_BATCH_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_batch_is_retried_one_event_at_a_time() {
+        let objects = fake::Objects::new();
+        let client = Client::new(Arc::new(objects.clone()));
+        let (recorder, writer) = Recorder::new(client.clone(), "tester", "");
+        objects.fail_writes(u32::MAX, api::Status::unavailable("busy"));
+        for number in 0..limits::EVENT_BATCH_MAX {
+            let pod = json!({"metadata": {"name": format!("p{number}"), "namespace": "ns"}});
+            recorder.normal(&serde_json::from_value::<Pod>(pod).unwrap(), "Scheduled", "text");
+        }
+        tokio::spawn(writer.run(CancellationToken::new()));
+        // This outlasts the retries of one or two events.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        objects.fail_writes(0, api::Status::unavailable("busy"));
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        let written = client.namespaced::<Event>("ns").list().await.unwrap().len();
+        assert!(written >= limits::EVENT_BATCH_MAX - 2, "{written}");
     }
 
     #[tokio::test(start_paused = true)]
