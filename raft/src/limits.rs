@@ -263,6 +263,10 @@ pub(crate) const SUCCESSOR_GRACE_PROBES: u32 = 180;
 /// enough for clients to move to the new leader.
 pub(crate) const SUCCESSOR_HEALTHY_PROBES: u32 = 30;
 
+/// Number of probe intervals without any response that end the grace period early. By default this is 3 s, so
+/// a leader that is merely this slow would lose its term anyway, because its heartbeats are late too.
+pub(crate) const SUCCESSOR_SILENT_PROBES: u32 = 9;
+
 /// Number of consecutive disk syncs in an election.
 pub(crate) const ELECTION_SYNCS: u32 = 3;
 

@@ -51,9 +51,11 @@ impl LeaderProbe {
                 detector = detector.for_successor(self.suspicion.take_rejected());
             }
             let Some(leader) = leader.filter(|leader| *leader != self.group.consensus.id) else {
+                let begin = Instant::now();
                 if leadership.changed().await.is_err() {
                     return;
                 }
+                detector.observe_own_leadership(begin.elapsed());
                 continue;
             };
             let (suspect, next_round) = self.round(leader, &mut detector).await;
@@ -69,9 +71,9 @@ impl LeaderProbe {
         }
     }
 
-    /// Whether the leader responds within an election timeout.
+    /// Whether the leader responds at all, however slowly.
     async fn responds(&self, leader: MemberId) -> bool {
-        let until = Instant::now() + self.interval * limits::PROBES_PER_ELECTION_TIMEOUT;
+        let until = Instant::now() + self.interval * limits::SUCCESSOR_SILENT_PROBES;
         matches!(timeout_at(until, self.peers.probe(leader)).await, Ok(Ok(_)))
     }
 
@@ -145,6 +147,8 @@ struct Detector {
     healthy: Duration,
     /// The remaining time for which the leader cannot be suspected.
     grace: Duration,
+    /// Whether the leader has responded after a stall, and has not been healthy for long since.
+    is_slow: bool,
     burst: ProbeBurst,
 }
 
@@ -159,6 +163,7 @@ impl Detector {
         (self.stalled, self.healthy) = match round {
             Round::Succeeded(Response { waited, is_late }) => {
                 let ends_stall = !self.stalled.is_zero() && self.healthy.is_zero();
+                self.is_slow |= ends_stall;
                 // Probe again soon, to see when the next stall begins. A leader that is only late keeps the
                 // full interval, which limits the rate of bursts.
                 if ends_stall || !self.stalled.is_zero() && !is_late {
@@ -175,9 +180,21 @@ impl Detector {
             Round::QuorumFailed => (Duration::ZERO, Duration::ZERO),
         };
         self.stalled = self.stalled.min(self.interval * limits::STALLED_PROBES_MAX);
-        let is_healthy = self.healthy >= self.interval * limits::SUCCESSOR_HEALTHY_PROBES;
-        self.grace = if is_healthy { Duration::ZERO } else { self.grace.saturating_sub(length) };
+        self.grace = if self.is_healthy() { Duration::ZERO } else { self.grace.saturating_sub(length) };
+        self.is_slow &= !self.is_healthy();
         length
+    }
+
+    /// Records a period in which this member led without interruption. A long one ends the grace period.
+    fn observe_own_leadership(&mut self, elapsed: Duration) {
+        self.healthy = elapsed;
+        if self.is_healthy() {
+            self.grace = Duration::ZERO;
+        }
+    }
+
+    fn is_healthy(&self) -> bool {
+        self.healthy >= self.interval * limits::SUCCESSOR_HEALTHY_PROBES
     }
 
     fn is_failing(&self) -> bool {
@@ -188,11 +205,13 @@ impl Detector {
         self.is_failing() && self.grace.is_zero()
     }
 
-    /// If a suspect's successor fails too, the cause is probably load, which follows the leadership. More
-    /// elections would not help, so the successor gets a grace period. It gets none after a crash.
+    /// If a slow leader's successor fails too, the cause is probably load, which follows the leadership. More
+    /// elections would not help, so the successor gets a grace period, however the leader lost its term. After
+    /// a crash, it gets only the remainder of its predecessor's.
     fn for_successor(&self, was_rejected: bool) -> Self {
-        let probes = if was_rejected && !self.stalled.is_zero() { limits::SUCCESSOR_GRACE_PROBES } else { 0 };
-        Self { grace: self.interval * probes, ..Self::new(self.interval) }
+        let was_slow = self.is_slow || was_rejected && !self.is_healthy();
+        let grace = if was_slow { self.interval * limits::SUCCESSOR_GRACE_PROBES } else { self.grace };
+        Self { grace, ..Self::new(self.interval) }
     }
 }
 
@@ -203,7 +222,8 @@ mod tests {
     const INTERVAL: Duration = Duration::from_millis(333);
 
     /// `.` is a success, `x` a failure of the leader, `q` a failure of the quorum and `|` a new leader.
-    /// `!` is a new leader after a crash. Each round takes a full interval, and a response half of one.
+    /// `!` is a new leader after a crash or an election timeout. `l` and `L` are a short and a long period as
+    /// the leader. Each round takes a full interval, and a response half of one.
     fn suspects_after(rounds: &str) -> bool {
         let mut detector = Detector::new(INTERVAL);
         let response = Response { waited: INTERVAL / 2, is_late: true };
@@ -212,6 +232,8 @@ mod tests {
                 '.' => _ = detector.observe(Round::Succeeded(response), INTERVAL),
                 'x' => _ = detector.observe(Round::LeaderFailed, INTERVAL),
                 'q' => _ = detector.observe(Round::QuorumFailed, INTERVAL),
+                'l' => detector.observe_own_leadership(INTERVAL),
+                'L' => detector.observe_own_leadership(INTERVAL * limits::SUCCESSOR_HEALTHY_PROBES),
                 _ => detector = detector.for_successor(round == '|'),
             }
         }
@@ -256,7 +278,7 @@ mod tests {
 
     #[test]
     fn a_leader_is_suspected_only_while_it_keeps_failing_alone() {
-        for rounds in ["xxx", "x.x.x.x.x", "xxxxx..", "..|xxx", "xxx!xxx"] {
+        for rounds in ["xxx", "x.x.x.x.x", "xxxxx..", "xxx!xxx", "..xxx!xxx", "xxx|L!xxx"] {
             assert!(suspects_after(rounds), "{rounds}");
         }
         for rounds in ["xx", "x..x..x..x..x..x", "xxqxxqxx", "xxxxq", "xxxxxxxxxxxx.......", "xx|x"] {
@@ -272,5 +294,13 @@ mod tests {
         let successes = ".".repeat(limits::SUCCESSOR_HEALTHY_PROBES as usize - 1);
         assert!(!suspects_after(&format!("xxx|{successes}xxx")));
         assert!(suspects_after(&format!("xxx|{successes}.xxx")));
+        assert!(suspects_after(&format!("xxx{successes}.|xxx")));
+    }
+
+    #[test]
+    fn the_grace_period_does_not_depend_on_how_an_overloaded_leader_lost_its_term() {
+        for rounds in ["xxxq|xxx", "xx.xx!xxx", "xxx|x!xxx", "xxx|l!xxx"] {
+            assert!(!suspects_after(rounds), "{rounds}");
+        }
     }
 }
