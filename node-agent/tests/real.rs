@@ -192,13 +192,24 @@ async fn logs_and_exec_reach_it(stage: &mut Stage) {
 async fn one_anonymous_client_cannot_take_all_connections(stage: &Stage) {
     let mut authorized = stage.hold_connections(false, 800).await;
     assert_eq!(authorized.len(), 800, "the API server is not limited");
-    let mut anonymous = stage.hold_connections(true, 2100).await;
+    // The server closes a connection that is idle for 30 s, and a busy machine needs longer for all handshakes.
+    let mut anonymous = Vec::new();
+    for _ in 0..21 {
+        anonymous.extend(stage.hold_connections(true, 100).await);
+        let request = b"GET /healthz HTTP/1.1\r\nHost: node\r\n\r\n";
+        tokio::io::AsyncWriteExt::write_all(&mut authorized[799], request).await.unwrap();
+        let mut received = Vec::new();
+        while !received.ends_with(b"HTTP/1.1 ") {
+            let byte = tokio::io::AsyncReadExt::read_u8(&mut authorized[799]).await;
+            received.push(byte.expect("an authorized connection is not evicted"));
+        }
+    }
     let is_closed = async |stream: &mut tokio_rustls::client::TlsStream<_>| {
         let read = tokio::io::AsyncReadExt::read_u8(stream);
         tokio::time::timeout(std::time::Duration::from_secs(1), read).await.is_ok()
     };
     assert!(is_closed(&mut anonymous[0]).await, "the oldest anonymous connection is evicted");
-    assert!(!is_closed(&mut anonymous[2099]).await && !is_closed(&mut authorized[799]).await);
+    assert!(!is_closed(&mut anonymous[2099]).await);
     assert_eq!(stage.fetch("/pods", &[]).await.0, 200);
 }
 
