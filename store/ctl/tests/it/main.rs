@@ -259,6 +259,13 @@ async fn output_matches_etcdctl() {
             false if ours.contains("hashkv") => {
                 assert!(plain(&output).starts_with(&plain(&expected)), "{output}")
             }
+            // Time passes between the two commands.
+            false if ours == time_to_live => {
+                let at = |seconds| format!("remaining({seconds}s)");
+                let timeless =
+                    |text| (500..=600).fold(plain(text), |text, left| text.replace(&at(left), "left"));
+                assert_eq!(timeless(&output), timeless(&expected));
+            }
             false => assert_eq!(plain(&output), plain(&expected), "{ours}"),
         }
     }
