@@ -7,9 +7,9 @@
 //! | `HOST commit PREFIX` | a store write or a membership change (`https:/`) was appended to the Raft log |
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashMap},
     fs::{self, Permissions},
-    io::Read as _,
+    io::{Read as _, Write as _},
     os::unix::{fs::PermissionsExt as _, net::UnixListener},
     path::{Path, PathBuf},
     process::Command,
@@ -19,6 +19,7 @@ use std::{
 
 use harness::process::{Signal, kill, signal};
 use parking_lot::Mutex;
+use zstd::stream::write::Decoder;
 
 /// Files that the store engine and Raft manage, which `store_faults` interrupts, and files that no
 /// operation depends on.
@@ -87,9 +88,12 @@ impl Steps {
         let steps = Self { shim, socket: socket.clone(), trace: Arc::default() };
         let trace = Arc::clone(&steps.trace);
         std::thread::spawn(move || {
+            let mut frames = Frames::default();
             for mut reporter in listener.incoming().flatten() {
                 let mut report = Vec::new();
+                // A record depends on earlier ones, so it is decompressed even if nothing is traced.
                 if reporter.read_to_end(&mut report).is_ok()
+                    && let Some(report) = frames.decompress(&report)
                     && let Some(trace) = trace.lock().as_mut()
                 {
                     for step in parse(&String::from_utf8_lossy(&report)).unwrap_or_default() {
@@ -133,6 +137,40 @@ impl Steps {
     /// Kills all observed processes of these hosts.
     pub fn kill(&self, hosts: &[&str]) {
         kill_hosts(&self.socket, hosts);
+    }
+}
+
+/// The current Zstandard frame of each Raft log segment, by the first line of its reports.
+#[derive(Default)]
+struct Frames(HashMap<Vec<u8>, Decoder<'static, Vec<u8>>>);
+
+impl Frames {
+    /// Returns a report with the entries of its log records decompressed, or `None` if it is incomplete.
+    /// `raft/src/log/layout.rs` describes the records.
+    fn decompress(&mut self, report: &[u8]) -> Option<Vec<u8>> {
+        const FRAME_START: usize = 7;
+        const FRAME_CONTINUATION: usize = 8;
+        let (line, mut rest) = report.split_at(report.iter().position(|byte| *byte == b'\n')? + 1);
+        if !line.ends_with(b".log\n") {
+            return Some(report.to_vec());
+        }
+        let mut plain = line.to_vec();
+        while let Some((header, tail)) = rest.split_first_chunk::<32>() {
+            let word = |at: usize| u32::from_le_bytes(std::array::from_fn(|byte| header[at + byte])) as usize;
+            let (body, kind) = (tail.get(..word(4))?, word(28));
+            if kind == FRAME_START {
+                self.0.insert(line.to_vec(), Decoder::new(Vec::new()).ok()?);
+            }
+            if [FRAME_START, FRAME_CONTINUATION].contains(&kind) {
+                let decoder = self.0.get_mut(line)?;
+                decoder.write_all(body.get(size_of::<u32>()..)?).and_then(|()| decoder.flush()).ok()?;
+                plain.append(decoder.get_mut());
+            } else {
+                plain.extend(body);
+            }
+            rest = tail.get(body.len().next_multiple_of(8)..).unwrap_or_default();
+        }
+        Some(plain)
     }
 }
 
