@@ -33,6 +33,8 @@ mod hosts;
 #[cfg(test)]
 mod local_cluster;
 #[cfg(test)]
+mod raft_log;
+#[cfg(test)]
 mod refusals;
 #[cfg(test)]
 mod scripts;

@@ -9,17 +9,19 @@
 use std::{
     collections::{BTreeSet, HashMap},
     fs::{self, Permissions},
-    io::{Read as _, Write as _},
+    io::Read as _,
     os::unix::{fs::PermissionsExt as _, net::UnixListener},
     path::{Path, PathBuf},
     process::Command,
     sync::Arc,
+    thread::JoinHandle,
     time::Duration,
 };
 
 use harness::process::{Signal, kill, signal};
 use parking_lot::Mutex;
-use zstd::stream::write::Decoder;
+
+use crate::raft_log::Segment;
 
 /// Files that the store engine and Raft manage, which `store_faults` interrupts, and files that no
 /// operation depends on.
@@ -75,6 +77,7 @@ pub struct Steps {
     shim: PathBuf,
     socket: PathBuf,
     trace: Arc<Mutex<Option<Trace>>>,
+    observer: JoinHandle<()>,
 }
 
 impl Steps {
@@ -85,26 +88,10 @@ impl Steps {
         // An installed server drops its privileges.
         fs::set_permissions(dir, Permissions::from_mode(0o755))?;
         fs::set_permissions(&socket, Permissions::from_mode(0o666))?;
-        let steps = Self { shim, socket: socket.clone(), trace: Arc::default() };
-        let trace = Arc::clone(&steps.trace);
-        std::thread::spawn(move || {
-            let mut frames = Frames::default();
-            for mut reporter in listener.incoming().flatten() {
-                let mut report = Vec::new();
-                // A record depends on earlier ones, so it is decompressed even if nothing is traced.
-                if reporter.read_to_end(&mut report).is_ok()
-                    && let Some(report) = frames.decompress(&report)
-                    && let Some(trace) = trace.lock().as_mut()
-                {
-                    for step in parse(&String::from_utf8_lossy(&report)).unwrap_or_default() {
-                        if trace.record(step) {
-                            trace.has_crashed = kill_hosts(&socket, trace.scope.victims);
-                        }
-                    }
-                }
-            }
-        });
-        Ok(steps)
+        let trace = Arc::default();
+        let (own_socket, own_trace) = (socket.clone(), Arc::clone(&trace));
+        let observer = std::thread::spawn(move || record_reports(&listener, &own_socket, &own_trace));
+        Ok(Self { shim, socket, trace, observer })
     }
 
     /// Makes a command and its children report their steps as those of `host`.
@@ -122,6 +109,7 @@ impl Steps {
     ) -> (T, Trace) {
         *self.trace.lock() = Some(Trace { scope, crash_after: crash_after.to_vec(), ..Trace::default() });
         let outcome = operation();
+        assert!(!self.observer.is_finished(), "steps are no longer observed");
         (outcome, self.trace.lock().take().expect("traces are not nested"))
     }
 
@@ -140,37 +128,27 @@ impl Steps {
     }
 }
 
-/// The current Zstandard frame of each Raft log segment, by the first line of its reports.
-#[derive(Default)]
-struct Frames(HashMap<Vec<u8>, Decoder<'static, Vec<u8>>>);
-
-impl Frames {
-    /// Returns a report with the entries of its log records decompressed, or `None` if it is incomplete.
-    /// `raft/src/log/layout.rs` describes the records.
-    fn decompress(&mut self, report: &[u8]) -> Option<Vec<u8>> {
-        const FRAME_START: usize = 7;
-        const FRAME_CONTINUATION: usize = 8;
-        let (line, mut rest) = report.split_at(report.iter().position(|byte| *byte == b'\n')? + 1);
-        if !line.ends_with(b".log\n") {
-            return Some(report.to_vec());
+/// Adds the reported steps to the current trace. Panics if it cannot read a write to a Raft log, because the
+/// tests would otherwise pass without crashing after commits.
+fn record_reports(listener: &UnixListener, socket: &Path, trace: &Mutex<Option<Trace>>) {
+    let mut segments = HashMap::<Vec<u8>, Segment>::new();
+    for mut reporter in listener.incoming().flatten() {
+        let mut report = Vec::new();
+        let Ok(_) = reporter.read_to_end(&mut report) else { continue };
+        let Some(end) = report.iter().position(|byte| *byte == b'\n') else { continue };
+        // A record depends on earlier ones, so it is decompressed even if nothing is traced.
+        if report[..end].ends_with(b".log") {
+            let records = report.split_off(end + 1);
+            let segment = segments.entry(report.clone()).or_default();
+            segment.read(&records, &mut report).expect("the log's records are valid");
         }
-        let mut plain = line.to_vec();
-        while let Some((header, tail)) = rest.split_first_chunk::<32>() {
-            let word = |at: usize| u32::from_le_bytes(std::array::from_fn(|byte| header[at + byte])) as usize;
-            let (body, kind) = (tail.get(..word(4))?, word(28));
-            if kind == FRAME_START {
-                self.0.insert(line.to_vec(), Decoder::new(Vec::new()).ok()?);
+        if let Some(trace) = trace.lock().as_mut() {
+            for step in parse(&String::from_utf8_lossy(&report)).unwrap_or_default() {
+                if trace.record(step) {
+                    trace.has_crashed = kill_hosts(socket, trace.scope.victims);
+                }
             }
-            if [FRAME_START, FRAME_CONTINUATION].contains(&kind) {
-                let decoder = self.0.get_mut(line)?;
-                decoder.write_all(body.get(size_of::<u32>()..)?).and_then(|()| decoder.flush()).ok()?;
-                plain.append(decoder.get_mut());
-            } else {
-                plain.extend(body);
-            }
-            rest = tail.get(body.len().next_multiple_of(8)..).unwrap_or_default();
         }
-        Some(plain)
     }
 }
 

@@ -65,26 +65,11 @@ pub fn audit_records_cannot_be_forged(cluster: &Cluster) -> anyhow::Result<()> {
     })
 }
 
-/// Returns the compressed entries of a Raft log segment. `raft/src/log/layout.rs` describes the format.
-fn decompressed_entries(mut segment: &[u8]) -> Vec<u8> {
-    let mut frames: Vec<Vec<u8>> = Vec::new();
-    while let Some((header, rest)) = segment.split_first_chunk::<32>() {
-        let length = u32::from_le_bytes([header[4], header[5], header[6], header[7]]) as usize;
-        let Some((body, rest)) = rest.split_at_checked(length.next_multiple_of(8)) else { break };
-        let part = body.get(4..length).unwrap_or_default();
-        match (header[28], frames.last_mut()) {
-            (0, _) => break,
-            (7, _) => frames.push(part.to_vec()),
-            (8, Some(frame)) => frame.extend(part),
-            _ => {}
-        }
-        segment = rest;
-    }
+/// Returns the decompressed records of a Raft log segment.
+fn decompressed_entries(file: &[u8]) -> Vec<u8> {
     let mut entries = Vec::new();
-    for frame in frames {
-        // The log does not finish its frames, so each one ends with an error.
-        _ = zstd::stream::copy_decode(&frame[..], &mut entries);
-    }
+    // Stale data may follow the last record. The control below fails if nothing can be read.
+    _ = crate::raft_log::Segment::default().read(file, &mut entries);
     entries
 }
 
