@@ -256,10 +256,15 @@ impl Series {
 
 /// Merges two points. The first has weight `weight` and the second has weight 1.
 fn merge(first: &Point, weight: f64, second: &Point) -> Point {
-    std::array::from_fn(|at| match (decode(at, first[at]), decode(at, second[at])) {
-        (Some(first), Some(second)) if at == RESTARTS => encode(at, Some(first + second)),
-        (Some(first), Some(second)) => encode(at, Some((first * weight + second) / (weight + 1.0))),
-        (first, second) => encode(at, first.or(second)),
+    std::array::from_fn(|at| match (first[at], second[at]) {
+        (only, UNKNOWN) | (UNKNOWN, only) => only,
+        (first, second) if at == RESTARTS => first.saturating_add(second).min(UNKNOWN - 1),
+        // Requests never change, so most merges need no logarithm.
+        (first, second) if first == second => first,
+        (first, second) => {
+            let both = decode(at, first).zip(decode(at, second));
+            encode(at, both.map(|(first, second)| (first * weight + second) / (weight + 1.0)))
+        }
     })
 }
 
