@@ -117,6 +117,8 @@ relations! {
         "pings must not make all nodes reconnect to a stalled sole server";
     LONE_STALL_MAX => times(NODE_LEASE_FAILURES, NODE_LEASE_TIMEOUT),
         "renewals must not make all nodes reconnect to a stalled sole server";
+    NODE_LEASE_INTERVAL => times(2, KEEP_ALIVE_INTERVAL),
+        "a node must send only one ping between two renewals";
     NODE_LEASE_INTERVAL => LONE_KEEP_ALIVE_INTERVAL,
         "renewals must make pings of a sole server unnecessary";
     sum(&[NODE_LEASE_INTERVAL, REDIAL_PAUSE, times(2, NODE_LEASE_ATTEMPT)]) => NODE_GRACE,

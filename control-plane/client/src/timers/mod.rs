@@ -69,10 +69,11 @@ pub const LEADER_PROBE_FAILURES: u32 = 2;
 /// Connection timeout. Short, so that a dead server does not delay failover.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Idle time before an active connection is pinged. The client fails over from a frozen server within this
-/// interval plus [`KEEP_ALIVE_TIMEOUT`].
-pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// interval plus [`KEEP_ALIVE_TIMEOUT`]. It exceeds half of [`NODE_LEASE_INTERVAL`], so that a node sends only
+/// one ping between two renewals.
+pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(5_250);
 /// Timeout for a ping response or a TLS handshake.
-pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(4_750);
 /// A stall of a cluster's only server must last longer than this before its nodes reconnect. Each reconnect
 /// costs the server a TLS handshake and the node's watches.
 pub const LONE_STALL_MAX: Duration = Duration::from_secs(20);
