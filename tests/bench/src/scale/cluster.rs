@@ -33,7 +33,8 @@ use crate::{
 pub(super) struct Cluster {
     pub(super) nodes: usize,
     /// The processes that run the simulated nodes. The first runs 90% of the nodes. The second runs the other
-    /// 10%, if that is at least one node, and is paused by the node-loss step.
+    /// 10%, if that is at least one node, and is paused by the node-loss step. Any others run nodes that were
+    /// added later.
     pub(super) fleets: Vec<Process>,
     pub(super) server: Server,
     pub(super) api: Rest,
@@ -57,6 +58,13 @@ impl Cluster {
         let cluster = Self { nodes, fleets, server, api, serial: Cell::new(0) };
         cluster.all_nodes_ready().await?;
         Ok(cluster)
+    }
+
+    /// Adds nodes up to a total of `nodes`, and waits until all are ready.
+    pub(super) async fn grow(&mut self, program: &Program, nodes: usize) -> anyhow::Result<()> {
+        self.fleets.push(nodes::spawn(program, &self.server, self.nodes..nodes, 0)?);
+        self.nodes = nodes;
+        self.all_nodes_ready().await
     }
 
     pub(super) fn stop(mut self) -> anyhow::Result<()> {

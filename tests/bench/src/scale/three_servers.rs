@@ -42,6 +42,10 @@ pub struct Options {
     /// measured
     #[arg(long, default_value = "3000", default_value_if("quick", "true", "10"))]
     pods: usize,
+    /// Add the nodes and pods in this many equal steps, and measure the cost of pods in the last. This saves
+    /// time, because the Leases of thousands of nodes leave little CPU for starting pods
+    #[arg(long, default_value = "1", default_value_if("quick", "true", "2"), value_parser = value_parser!(u16).range(1..))]
+    steps: u16,
     /// Number of pods to replace through rolling updates, after which memory is measured again
     #[arg(long, default_value = "0")]
     churn: usize,
@@ -114,6 +118,7 @@ const ROWS: [Row<Figure>; 14] = [
 
 /// Runs the benchmark. If it fails, it still prints what it has measured.
 pub async fn run(options: Options) -> anyhow::Result<Results> {
+    ensure!(options.steps <= options.nodes, "each step needs at least one node");
     let kontiki = harness::kontiki()?;
     machine::print_environment("three-servers", &kontiki, false)?;
     kontiki::program::raise_file_limit();
@@ -148,18 +153,14 @@ type Note<'a> = &'a mut dyn FnMut(Figure, f64);
 
 /// Runs all steps. Later steps run even after a failure, because a large cluster takes half an hour to build.
 async fn measure(program: &Program, options: &Options, has_peer: bool, note: Note<'_>) -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(program, SERVERS, options.nodes.into(), WATCHERS).await?;
-    eprintln!("{} nodes are ready; {}", options.nodes, memory_usage(&cluster)?);
     let load: Vec<_> = (1..=options.pods.div_ceil(REPLICAS)).map(deployment).collect();
-    cluster.create_namespace(NAMESPACE).await?;
-    // Warm up, so that the startup of the controllers and the first backup do not count toward the pods.
-    deploy(&cluster, &deployment(0)).await?;
+    let (mut cluster, last_step) = prepare(program, options, &load).await?;
     let baseline = sample(&cluster, options.idle_seconds).await?;
     let idle_period = Duration::from_secs(options.idle_seconds);
 
     let mut outcomes = Vec::new();
-    if !load.is_empty() {
-        outcomes.push(create(&cluster, &load, median(&baseline.cores), idle_period, note).await);
+    if !last_step.is_empty() {
+        outcomes.push(create(&cluster, last_step, median(&baseline.cores), idle_period, note).await);
     }
     outcomes.push(idle(&cluster, options.idle_seconds, note).await);
     if let (Program::Kontiki { path, .. }, false) = (program, has_peer) {
@@ -181,6 +182,29 @@ async fn measure(program: &Program, options: &Options, has_peer: bool, note: Not
         Vec::from_iter(logs.chain(errors)).join("\n")
     );
     cluster.stop()
+}
+
+/// Starts a cluster with all nodes and the pods of all steps but the last. Returns the remaining workloads.
+async fn prepare<'a>(
+    program: &Program,
+    options: &Options,
+    load: &'a [Workload],
+) -> anyhow::Result<(Cluster, &'a [Workload])> {
+    let steps = usize::from(options.steps);
+    let nodes_after = |step| usize::from(options.nodes) * step / steps;
+    let workloads_after = |step| load.len() * step / steps;
+    let mut cluster = Cluster::start(program, SERVERS, nodes_after(1), WATCHERS).await?;
+    cluster.create_namespace(NAMESPACE).await?;
+    // Warm up, so that the startup of the controllers and the first backup do not count toward the pods.
+    deploy(&cluster, &deployment(0)).await?;
+    for step in 1..steps {
+        let load = &load[workloads_after(step - 1)..workloads_after(step)];
+        let verb = format!("created in step {step}");
+        roll_out(&cluster, &verb, load, async |workload| deploy(&cluster, workload).await).await?;
+        cluster.grow(program, nodes_after(step + 1)).await?;
+    }
+    eprintln!("{} nodes are ready; {}", options.nodes, memory_usage(&cluster)?);
+    Ok((cluster, &load[workloads_after(steps - 1)..]))
 }
 
 async fn create(
@@ -265,7 +289,7 @@ async fn roll_out(
                 None => break,
             },
             _ = ticks.tick() => {
-                eprintln!("{verb} {pods} of {total} pods {}", progress(cluster, &start.read()?, pods)?);
+                eprintln!("{pods} of {total} pods {verb} {}", progress(cluster, &start.read()?, pods)?);
                 if progressed_at.elapsed() > CONVERGE_MAX {
                     break;
                 }
@@ -281,7 +305,7 @@ fn progress(cluster: &Cluster, used: &Usage, pods: usize) -> anyhow::Result<Stri
         [used.cpu_s * 1e3, used.bytes_per_server / 1e3].map(|sum| number(sum / pods as f64));
     let nodes = process::cpu_of(&Vec::from_iter(cluster.fleets.iter().map(Process::id)))?;
     Ok(format!(
-        "in {:.0} s, at {cpu_ms} ms and {kilobytes} KB each; {}; CPU since their start: nodes {nodes:.0?}, generator {:.0?}",
+        "after {:.0} s, at {cpu_ms} ms and {kilobytes} KB each; {}; CPU since their start: nodes {nodes:.0?}, generator {:.0?}",
         used.seconds,
         memory_usage(cluster)?,
         process::cpu(std::process::id())?,
