@@ -62,17 +62,14 @@ pub(super) fn spawn(
     watchers: usize,
 ) -> anyhow::Result<Process> {
     let (first, addresses) = (nodes.start, server.addresses.iter());
-    // Real nodes have their own processors. At the servers' priority, the few threads that all nodes share get
-    // too little time to renew their Leases. Without the privilege, `nice` warns and continues.
-    let mut command = Command::new("nice");
-    command.args(["-n", "-7"]);
+    let mut command;
     if let Program::Kontiki { path, .. } = program {
-        command.arg(path);
+        command = Command::new(path);
         command.args(["simulate", "--no-taint", "--data-dir"]).arg(server.dir());
         command.arg(format!("--label={FIRST}={first}"));
         command.args(addresses.map(|address| format!("--api-server=https://{address}")));
     } else {
-        command.arg(std::env::current_exe()?);
+        command = Command::new(std::env::current_exe()?);
         command.args(["simulated-nodes", "--pki"]).arg(server.pki_dir());
         command.args(addresses.map(|address| format!("--server={address}")));
     }
