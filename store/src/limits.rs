@@ -148,10 +148,15 @@ pub const GC_WRITES_PER_BATCH: usize = 10_000;
 /// Maximum number of leases. Every member holds all of them in memory.
 pub const LEASES_MAX: usize = 2_000_000;
 
-/// Maximum number of leases expired by one command. Applying it blocks other writes for about a millisecond.
+/// Maximum number of leases expired by one command. Without keys, it blocks other writes for about a
+/// millisecond.
 pub const LEASES_PER_COMMAND_MAX: usize = 100;
 
-/// Delay after a command that expires the maximum number of leases, to leave time for other writes. At this
+/// Maximum number of keys of the leases that share a command; a larger lease gets its own. Deleting them
+/// blocks other writes, and a lease of Kubernetes Events has this many.
+pub const LEASE_KEYS_PER_COMMAND_MAX: usize = 1000;
+
+/// Minimum delay between the commands that expire a backlog of leases, to leave time for other writes. At this
 /// rate, expiring 100,000 leases takes about half a minute.
 pub const LEASES_PAUSE: Duration = Duration::from_millis(20);
 

@@ -16,7 +16,7 @@ use crate::mvcc::layout::LeaseRecord;
 use crate::mvcc::overlay::Overlay;
 use crate::mvcc::response_memory::Reservation;
 use crate::mvcc::txn::oldest_read;
-use crate::mvcc::{Failure, Revisions, WriteTxn, check_readable, limit_exceeded, scan};
+use crate::mvcc::{Error, Failure, Revisions, WriteTxn, check_readable, limit_exceeded, scan};
 
 impl Machine {
     /// Reads a range.
@@ -129,6 +129,11 @@ impl Machine {
             Ok(is_complete.then_some((record, attached)))
         };
         self.read_as(caller, check, read)
+    }
+
+    /// Returns how many of the first `leases` have at most `keys_max` attached keys in total. Blocks.
+    pub(crate) fn leases_within(&self, leases: Vec<LeaseId>, keys_max: usize) -> Result<usize, Error> {
+        WriteTxn::new(self.storage.reader().as_ref(), self.revisions()).leases_within(leases, keys_max)
     }
 
     /// Returns all lease IDs in expiration order. As in etcd, this requires read permission on all attached

@@ -8,7 +8,7 @@ use std::path::Path;
 use futures::StreamExt as _;
 use store::{Dependencies, Error, Handle, Listeners, Options, Server};
 use store_client::testing::{list, put};
-use store_client::{KeyRange, Kv, LeaseId, Range, Revision, Watch, WatchMessage};
+use store_client::{KeyRange, Kv, LeaseId, Op, Range, Revision, Txn, Watch, WatchMessage};
 
 use crate::cluster::{retry, wait_until};
 
@@ -259,6 +259,28 @@ async fn a_lone_member_renews_leases_without_writing() {
     kv.lease_revoke(LeaseId(5)).await.unwrap();
     let gone = kv.lease_keep_alive(LeaseId(5)).await.unwrap_err();
     assert!(matches!(gone, store_client::Error::LeaseNotFound), "{gone}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leases_with_many_keys_expire_in_separate_commands() {
+    let (_scratch, _server, kv) = lone_member().await;
+    let renew_all = async |ids: &[i64]| {
+        for id in ids {
+            kv.lease_keep_alive(LeaseId(*id)).await.unwrap();
+        }
+    };
+    let (ids, hundreds_of_keys) = ([1, 2, 3], [6, 11, 6]);
+    for (index, (id, hundreds)) in ids.into_iter().zip(hundreds_of_keys).enumerate() {
+        kv.lease_grant(LeaseId(id), 5).await.unwrap();
+        for hundred in 0..hundreds {
+            let puts = (0..100).map(|n| Op::put_leased(format!("k/{id}/{hundred}/{n}"), "", LeaseId(id)));
+            kv.txn(Txn { success: puts.collect(), ..Txn::default() }).await.unwrap();
+            renew_all(&ids[..=index]).await;
+        }
+    }
+    let before = kv.revision().0;
+    wait_until("the expirations", async || list(&kv, "k/", 0).await.is_empty()).await;
+    assert_eq!(kv.revision().0, before + 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

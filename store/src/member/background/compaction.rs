@@ -169,7 +169,7 @@ fn plan(member: &Handle, window: Option<Duration>) -> Result<Plan, crate::mvcc::
 }
 
 /// Runs a closure that may block on disk I/O.
-async fn read<T: Send + 'static>(
+pub(super) async fn read<T: Send + 'static>(
     member: &Handle,
     run: impl FnOnce(&Machine) -> Result<T, crate::mvcc::Error> + Send + 'static,
 ) -> Result<T, Error> {

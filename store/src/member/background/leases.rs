@@ -9,8 +9,11 @@ use std::sync::atomic::Ordering;
 use tokio::time::{Duration, Instant};
 
 use super::super::Handle;
+use super::compaction::read;
 use crate::Error;
-use crate::limits::{LEASE_IDLE_TICK, LEASE_TICK_MS, LEASES_PAUSE, LEASES_PER_COMMAND_MAX};
+use crate::limits::{
+    LEASE_IDLE_TICK, LEASE_KEYS_PER_COMMAND_MAX, LEASE_TICK_MS, LEASES_PAUSE, LEASES_PER_COMMAND_MAX,
+};
 use crate::machine::command::Command;
 
 /// On the leader, proposes the expiration of overdue leases.
@@ -42,7 +45,7 @@ pub async fn expire(member: Handle) -> Result<(), Error> {
         if !now.is_self || member.maintenance().is_cluster_corrupt() {
             continue;
         }
-        let leases = loop {
+        let mut leases = loop {
             match deadlines.due(Instant::now(), LEASES_PER_COMMAND_MAX) {
                 Some(leases) => break leases,
                 None => tokio::task::yield_now().await,
@@ -54,13 +57,21 @@ pub async fn expire(member: Handle) -> Result<(), Error> {
             }
             continue;
         }
-        let count = leases.len();
+        // An election makes a minute's worth of leases due at once. Their keys must not stall other writes.
+        let due = leases.len();
+        if due > 1 {
+            let ids = leases.iter().map(|(id, _)| *id).collect();
+            let within = read(&member, move |machine| machine.leases_within(ids, LEASE_KEYS_PER_COMMAND_MAX));
+            leases.truncate(within.await?.max(1));
+        }
+        let (count, proposed_at) = (leases.len(), Instant::now());
         let expire = Command::LeaseExpire { term: now.term.0, leases };
         match member.propose(&expire).await {
             Ok(_) => {
                 tracing::debug!(count, "leases expired");
-                if count == LEASES_PER_COMMAND_MAX {
-                    pause = LEASES_PAUSE;
+                if count < due || count == LEASES_PER_COMMAND_MAX {
+                    // Leave other writes as much time as this command took.
+                    pause = proposed_at.elapsed().clamp(LEASES_PAUSE, pause);
                 }
             }
             // The next iteration retries the same leases.

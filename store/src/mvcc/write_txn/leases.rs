@@ -50,6 +50,21 @@ impl WriteTxn<'_> {
         Ok(self.first_attached(id, usize::MAX, usize::MAX)?.0)
     }
 
+    /// Returns how many of the first `leases` have at most `keys_max` attached keys in total.
+    pub fn leases_within(
+        &self,
+        leases: impl IntoIterator<Item = LeaseId>,
+        mut keys_max: usize,
+    ) -> Result<usize, Error> {
+        let mut count = 0;
+        for id in leases {
+            let (keys, true) = self.first_attached(id, keys_max, usize::MAX)? else { break };
+            keys_max -= keys.len();
+            count += 1;
+        }
+        Ok(count)
+    }
+
     /// Calls `check` for each key attached to a lease, stopping at the first denial. The keys are streamed,
     /// because a lease may have millions.
     pub fn check_attached(
