@@ -24,3 +24,6 @@ pub(crate) const HISTORY_WINDOW_S: u64 = 600;
 
 /// Minimum history window in seconds, long enough for disconnected watches to resume.
 pub(crate) const HISTORY_WINDOW_S_MIN: u64 = 60;
+
+/// Threads of a store member that can have peers. With two, applying a batch does not delay heartbeats.
+pub(crate) const STORE_THREADS: usize = 2;

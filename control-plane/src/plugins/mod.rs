@@ -170,7 +170,7 @@ impl apiserver::Report for Report {
 
 /// Shuts down its runtimes in the background on drop. Dropping a runtime normally blocks, which is not
 /// allowed in async code.
-struct Threads(Vec<Runtime>);
+pub(crate) struct Threads(pub(crate) Vec<Runtime>);
 
 impl Drop for Threads {
     fn drop(&mut self) {

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use apiserver::pki::Issued;
 use client::timers;
-use futures::TryFutureExt as _;
 use operations::{
     certificates::{CertificateRole, Files, client_tls},
     lineage::Start,
@@ -16,10 +15,11 @@ use store_client::{
     remote::{self, RemoteKv},
 };
 use tasks::TaskSet;
+use tokio::runtime::{Builder, Runtime};
 use tonic::service::Routes;
 
 use super::{Mode, Plan};
-use crate::Error;
+use crate::{Error, plugins::Threads};
 
 // The store and the registry have no options for these timers.
 const _: () = {
@@ -79,14 +79,33 @@ pub(super) async fn start(
     if !plan.options.etcd_servers.is_empty() {
         return Ok((Backend::External(connect(plan)?), VersionSource::default()));
     }
-    let server = start_member(plan).await?;
+    let threads = Threads(Vec::from_iter(member_runtime(plan)?));
+    let server = start_member(plan, threads.0.first()).await?;
     let (member, version) = (server.handle(), operations::upgrade::emulation::source(&server));
     let (peer_routes, client_routes) = (server.peer_routes(), server.client_routes());
-    tasks.spawn_essential("the store", server.run(tasks.stop_signal().clone()).map_err(Error::from));
+    let running = server.run(tasks.stop_signal().clone());
+    tasks.spawn_essential("the store", async move {
+        let _threads = threads;
+        Ok(running.await?)
+    });
     Ok((Backend::Embedded { member, client_routes, peer_routes }, version))
 }
 
-async fn start_member(plan: &mut Plan) -> Result<store::Server, Error> {
+/// Creates threads for a member that can have peers. On the API server's threads, Raft's messages would wait
+/// behind the reconnects of thousands of nodes, and the resulting elections would cause more reconnects.
+fn member_runtime(plan: &Plan) -> Result<Option<Runtime>, Error> {
+    let is_needed = plan.mode.has_own_threads() && plan.options.listen_peer.is_some();
+    let build = || {
+        Builder::new_multi_thread()
+            .worker_threads(crate::limits::STORE_THREADS)
+            .thread_name("store")
+            .enable_all()
+            .build()
+    };
+    is_needed.then(build).transpose().map_err(Error::Threads)
+}
+
+async fn start_member(plan: &mut Plan, runtime: Option<&Runtime>) -> Result<store::Server, Error> {
     let options = member_options(plan)?;
     let started = match (&plan.mode, plan.peer_listener.take()) {
         (Mode::Hosted(host), _) => {
@@ -106,7 +125,18 @@ async fn start_member(plan: &mut Plan) -> Result<store::Server, Error> {
         (Mode::Persistent | Mode::InMemory, None) => store::Server::start(options),
     };
     let has_no_store = matches!(plan.start, Start::Join(_));
-    started.await.map_err(|why| match why {
+    // The member spawns its tasks on the runtime that starts it.
+    let started = match runtime {
+        Some(runtime) => {
+            let starting = {
+                let _entered = runtime.enter();
+                tasks::run_to_completion("start of the store", started)
+            };
+            starting.await.map_err(|why| Error::Threads(why.into()))?
+        }
+        None => started.await,
+    };
+    started.map_err(|why| match why {
         store::Error::Join { .. } if has_no_store => Error::NoStore(why),
         why => why.into(),
     })
