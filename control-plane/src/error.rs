@@ -90,7 +90,7 @@ pub enum Error {
     /// The API server failed.
     #[error("the API server failed")]
     ApiServer(#[from] apiserver::Error),
-    /// The scheduler or controller threads could not be started.
+    /// The threads of the store or the plugins could not be started.
     #[error("cannot start threads")]
     Threads(#[source] std::io::Error),
     /// The server was not ready within its [start timeout](crate::Builder::start_timeout), and was stopped.

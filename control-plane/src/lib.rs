@@ -81,6 +81,7 @@ mod start;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod threads;
 
 /// A node that runs containers.
 #[cfg(all(feature = "node", target_os = "linux"))]

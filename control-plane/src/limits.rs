@@ -27,3 +27,6 @@ pub(crate) const HISTORY_WINDOW_S_MIN: u64 = 60;
 
 /// Threads of a store member that can have peers. With two, applying a batch does not delay heartbeats.
 pub(crate) const STORE_THREADS: usize = 2;
+/// How long an idle thread of the blocking pool lives. The threads take turns, so with tokio's default of
+/// 10 s, a few tasks per second keep dozens alive after a burst, each with its stack and allocator cache.
+pub(crate) const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);

@@ -4,7 +4,6 @@ use std::{
     future::Future,
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
 };
 
 use operations::files;
@@ -16,14 +15,12 @@ use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::FmtSpan;
 
+use crate::limits::BLOCKING_THREAD_KEEP_ALIVE;
 #[cfg(feature = "monitoring")]
 use crate::traces;
 
 /// Maximum size of a configuration file, in bytes.
 const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
-/// How long an idle thread of the blocking pool lives. The threads take turns, so with tokio's default of
-/// 10 s, a few tasks per second keep dozens alive after a burst, each with its stack and allocator cache.
-const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 static HAS_PANICKED: AtomicBool = AtomicBool::new(false);
 

@@ -18,10 +18,10 @@ use client::{
 use futures::{FutureExt as _, future::BoxFuture};
 use prometheus_text::{Format, Kind, Page};
 use registry::Caller;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
 
-use crate::Error;
+use crate::{Error, threads::Threads};
 
 /// Worker threads per runtime, so that a few long computations do not starve the informers.
 const THREADS: usize = 4;
@@ -165,15 +165,5 @@ impl apiserver::Report for Report {
 
     fn health(&self) -> Vec<(String, api::Health)> {
         self.monitor.health()
-    }
-}
-
-/// Shuts down its runtimes in the background on drop. Dropping a runtime normally blocks, which is not
-/// allowed in async code.
-pub(crate) struct Threads(pub(crate) Vec<Runtime>);
-
-impl Drop for Threads {
-    fn drop(&mut self) {
-        self.0.drain(..).for_each(Runtime::shutdown_background);
     }
 }

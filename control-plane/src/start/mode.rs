@@ -47,7 +47,7 @@ impl Mode {
         matches!(self, Self::Hosted(_))
     }
 
-    /// Whether the plugins run on separate threads.
+    /// Whether the plugins, and a store member that can have peers, run on separate threads.
     pub(crate) fn has_own_threads(&self) -> bool {
         matches!(self, Self::Persistent | Self::InMemory)
     }

@@ -19,7 +19,11 @@ use tokio::runtime::{Builder, Runtime};
 use tonic::service::Routes;
 
 use super::{Mode, Plan};
-use crate::{Error, plugins::Threads};
+use crate::{
+    Error,
+    limits::{BLOCKING_THREAD_KEEP_ALIVE, STORE_THREADS},
+    threads::Threads,
+};
 
 // The store and the registry have no options for these timers.
 const _: () = {
@@ -80,7 +84,7 @@ pub(super) async fn start(
         return Ok((Backend::External(connect(plan)?), VersionSource::default()));
     }
     let threads = Threads(Vec::from_iter(member_runtime(plan)?));
-    let server = start_member(plan, threads.0.first()).await?;
+    let server = start_member(plan, tasks, threads.0.first()).await?;
     let (member, version) = (server.handle(), operations::upgrade::emulation::source(&server));
     let (peer_routes, client_routes) = (server.peer_routes(), server.client_routes());
     let running = server.run(tasks.stop_signal().clone());
@@ -97,15 +101,20 @@ fn member_runtime(plan: &Plan) -> Result<Option<Runtime>, Error> {
     let is_needed = plan.mode.has_own_threads() && plan.options.listen_peer.is_some();
     let build = || {
         Builder::new_multi_thread()
-            .worker_threads(crate::limits::STORE_THREADS)
+            .worker_threads(STORE_THREADS)
             .thread_name("store")
+            .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
             .enable_all()
             .build()
     };
     is_needed.then(build).transpose().map_err(Error::Threads)
 }
 
-async fn start_member(plan: &mut Plan, runtime: Option<&Runtime>) -> Result<store::Server, Error> {
+async fn start_member(
+    plan: &mut Plan,
+    tasks: &TaskSet<Error>,
+    runtime: Option<&Runtime>,
+) -> Result<store::Server, Error> {
     let options = member_options(plan)?;
     let started = match (&plan.mode, plan.peer_listener.take()) {
         (Mode::Hosted(host), _) => {
@@ -130,9 +139,10 @@ async fn start_member(plan: &mut Plan, runtime: Option<&Runtime>) -> Result<stor
         Some(runtime) => {
             let starting = {
                 let _entered = runtime.enter();
-                tasks::run_to_completion("start of the store", started)
+                // The set waits for this task, so a start that times out releases the data directory.
+                tasks.spawn_owned("start of the store", started)
             };
-            starting.await.map_err(|why| Error::Threads(why.into()))?
+            starting.await.map_err(|_| Error::Ended("the store"))?
         }
         None => started.await,
     };
