@@ -114,10 +114,14 @@ impl Charts {
             let now_s = Timestamp::now().as_second();
             let round = Round::new(minute(now_s - *phase_s.get_or_insert(now_s % 60) + 30));
             let round = self.scrape_all(access, round, &mut nodes, started).await;
-            // This visits every series, which would stall Raft's tasks in a large cluster.
+            // This visits every series, which would delay API requests in a large cluster.
             let shared = self.0.clone();
             let end = move || round.end(&mut shared.day.lock(), Timestamp::now().as_second());
-            let Ok(usage) = tokio::task::spawn_blocking(end).await else { continue };
+            let usage = match tokio::task::spawn_blocking(end).await {
+                Ok(usage) => usage,
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                Err(_shutting_down) => return,
+            };
             *self.0.usage.lock() = Arc::new(usage);
             if number.is_multiple_of(limits::SAVE_ROUNDS) {
                 self.with_file(file, "written", Day::save).await;
