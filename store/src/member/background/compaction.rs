@@ -10,19 +10,18 @@
 //! requests physical compaction. Keys with a [retention](crate::mvcc::retention) rule stay longer.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use store_client::Revision;
 use tokio::time::{Duration, Instant, timeout};
 
-use super::super::{Handle, run_blocking};
-use super::{history_size, ticks};
+use super::super::Handle;
+use super::{history_size, read, ticks};
 use crate::Error;
 use crate::limits::{
     CLOCK_BEHIND_MAX, COMPACTION_INTERVAL_MAX, HISTORY_SAMPLES, REPLAY_MAX, SPACE_CHECK_INTERVAL,
     TIME_RECORD_INTERVAL_MIN, TIME_RECORD_INTERVAL_UNBOUNDED, TIME_RECORDS_PER_WINDOW,
 };
-use crate::machine::{GcStep, Machine, command::Command};
+use crate::machine::{GcStep, command::Command};
 use crate::mvcc::retention::Plan;
 
 /// Returns the history window, or `None` if revisions are kept forever.
@@ -166,15 +165,6 @@ fn plan(member: &Handle, window: Option<Duration>) -> Result<Plan, crate::mvcc::
     let longest = revisions_ago.keys().next_back().copied().unwrap_or(0);
     let kept_since_ms = member.unix_ms().saturating_sub(longest.saturating_mul(1000));
     Ok(Plan { until, least: machine.gc().requested(), retention, revisions_ago, kept_since_ms })
-}
-
-/// Runs a closure that may block on disk I/O.
-pub(super) async fn read<T: Send + 'static>(
-    member: &Handle,
-    run: impl FnOnce(&Machine) -> Result<T, crate::mvcc::Error> + Send + 'static,
-) -> Result<T, Error> {
-    let machine: Arc<Machine> = member.machine().clone();
-    run_blocking(machine.work(), move || run(&machine)).await
 }
 
 #[cfg(test)]

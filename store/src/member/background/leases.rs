@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use tokio::time::{Duration, Instant};
 
 use super::super::Handle;
-use super::compaction::read;
+use super::read;
 use crate::Error;
 use crate::limits::{
     LEASE_IDLE_TICK, LEASE_KEYS_PER_COMMAND_MAX, LEASE_TICK_MS, LEASES_PAUSE, LEASES_PER_COMMAND_MAX,

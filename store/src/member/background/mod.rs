@@ -34,10 +34,11 @@ use std::time::Duration;
 use tasks::TaskSet;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use super::{Handle, bootstrap};
+use super::{Handle, bootstrap, run_blocking};
 use crate::Error;
 use crate::data_dir::damage;
 use crate::limits::ANNOUNCE_INTERVAL;
+use crate::machine::Machine;
 pub use backups::remove_unfinished as remove_unfinished_backup;
 
 /// A member's background tasks.
@@ -110,6 +111,15 @@ fn ticks(period: Duration) -> Interval {
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks
+}
+
+/// Runs a closure that may block on disk I/O.
+async fn read<T: Send + 'static>(
+    member: &Handle,
+    run: impl FnOnce(&Machine) -> Result<T, crate::mvcc::Error> + Send + 'static,
+) -> Result<T, Error> {
+    let machine = member.machine().clone();
+    run_blocking(machine.work(), move || run(&machine)).await
 }
 
 /// Repeats a linearizable read until one succeeds, which makes the member [ready](Handle::ready).
