@@ -34,6 +34,14 @@ pub const ENGINE_MEMTABLES_MAX: i32 = 3;
 /// deletions, and are otherwise moved.
 pub const ENGINE_L0_TABLES_BEFORE_COMPACTION: i32 = 8;
 
+/// Number of level 0 blob files at which RocksDB throttles writes. They accumulate during the long compactions
+/// that remove history. This is twice RocksDB's default, which applies to the keys, and so allows as many bytes.
+pub const ENGINE_BLOB_L0_TABLES_BEFORE_SLOWDOWN: i32 = 40;
+
+/// Number of level 0 blob files at which RocksDB stops writes. Even if they are incompressible, they fit in
+/// [`ENGINE_COMPACTION_BYTES_MAX`].
+pub const ENGINE_BLOB_L0_TABLES_BEFORE_STOP: i32 = 64;
+
 /// Maximum size of the level below level 0, which a level 0 compaction rewrites. With Kubernetes objects, level 0
 /// holds only a few megabytes after compression. RocksDB's default of 256 MiB would rewrite many times that.
 pub const ENGINE_BASE_LEVEL_BYTES: u64 = 16 << 20;

@@ -425,6 +425,21 @@ mod tests {
     }
 
     #[test]
+    fn blobs_that_wait_for_a_long_compaction_do_not_throttle_writes() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path()).unwrap();
+        let database = engine.database().unwrap();
+        let (db, family) = (&database.db, database.blob_family());
+        db.set_options_cf(family, &[("level0_file_num_compaction_trigger", "1000")]).unwrap();
+        let throttled_at = (1..=limits::ENGINE_BLOB_L0_TABLES_BEFORE_SLOWDOWN).find(|number| {
+            db.put_cf(family, number.to_be_bytes(), b"blob").unwrap();
+            database.flush().unwrap();
+            db.property_int_value("rocksdb.actual-delayed-write-rate").unwrap() != Some(0)
+        });
+        assert_eq!(throttled_at, Some(limits::ENGINE_BLOB_L0_TABLES_BEFORE_SLOWDOWN));
+    }
+
+    #[test]
     fn non_blocking_calls_fail_instead_of_waiting_for_the_disk() {
         let directory = tempfile::tempdir().unwrap();
         let one = |key: &'static [u8]| {

@@ -50,6 +50,8 @@ pub(super) fn of_blobs(cache: &Cache) -> Result<Options, rocksdb::Error> {
         limits::ENGINE_DICTIONARY_SAMPLED_BYTES
     ))?;
     options.set_write_buffer_size(limits::ENGINE_BLOB_MEMTABLE_BYTES);
+    options.set_level_zero_slowdown_writes_trigger(limits::ENGINE_BLOB_L0_TABLES_BEFORE_SLOWDOWN);
+    options.set_level_zero_stop_writes_trigger(limits::ENGINE_BLOB_L0_TABLES_BEFORE_STOP);
     let mut table = table_options(cache);
     // Partition the index, so that a point lookup need not load an SST file's entire index.
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
