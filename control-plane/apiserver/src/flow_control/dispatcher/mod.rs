@@ -219,6 +219,10 @@ impl<W> Level<W> {
     /// request has to wait for more seats, smaller requests do not overtake it.
     fn next(&self, lendable_idle: i64) -> Option<u32> {
         let room = self.available_seats(lendable_idle);
+        // Under overload, every arrival and departure would otherwise search the queues of each full level.
+        if room == 0 && self.seats_used > 0 {
+            return None;
+        }
         let fits = |request: &QueuedRequest<W>| self.fits(request.flow, request.seats, room);
         let (queue, first) = self.queues.next(|request| self.reserve(request.flow) == 0 || fits(request))?;
         fits(first).then_some(queue)
