@@ -1,7 +1,7 @@
 //! API server endpoints and failover between them.
 //!
 //! All calls and watches of a client use the same server and fail over together (invariant C7). A node
-//! therefore cannot keep renewing its Lease through one server while its pod watch is stuck on another.
+//! therefore cannot keep renewing its Lease through a healthy server while its pod watch is stuck on another.
 //!
 //! A client leaves an unreachable or stale server at once. A 503 or a timeout is ambiguous: one server may
 //! have a full disk, or the whole store may be overloaded, and each failover restarts all watches. The client
@@ -12,7 +12,8 @@
 //! A node's heartbeat takes precedence, because the node's pods depend on it. After a failed renewal, the next
 //! one is always a trial, whatever other calls do. It goes to the server whose last failure is the oldest, so
 //! no address is tried twice before all have been tried. Other trials cannot lead back to a server that has
-//! recently failed a renewal. [`timers::bounds::NODE_LEASE_GAP`] relies on these rules.
+//! recently failed a renewal. [`timers::bounds::NODE_LEASE_GAP`] relies on these rules. A trial that is
+//! handled slowly renews the Lease, but does not cause a failover.
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -136,6 +137,7 @@ pub(super) struct Route {
 struct Trial {
     index: usize,
     list_version: u64,
+    started_at: Instant,
 }
 
 pub(super) struct Endpoints {
@@ -300,15 +302,22 @@ impl Endpoints {
     pub(super) fn record_response(&self, route: Route) -> Route {
         let mut state = self.state.write();
         (state.failures, state.outage) = (0, None);
-        state.degraded_calls[route.access as usize] = 0;
-        if route.access == Access::Heartbeat {
+        let follows_failure = std::mem::take(&mut state.degraded_calls[route.access as usize]) > 0;
+        let is_heartbeat = route.access == Access::Heartbeat;
+        if is_heartbeat {
             *route.history.write() = History::default();
             state.is_trial_due[route.access as usize] = false;
         }
         let Some(trial) = route.trial else { return route };
         let is_outdated = state.attempt != route.attempt || state.list_version != trial.list_version;
         // A server that cannot write still handles reads, and writes that change nothing.
-        if is_outdated || !is_past(route.history.read().heartbeat_failed_at, timers::SPORADIC_TRIAL_PAUSE) {
+        let is_suspect = !is_past(route.history.read().heartbeat_failed_at, timers::SPORADIC_TRIAL_PAUSE);
+        // A new connection to a sole address is always adopted, because the next one takes several failures.
+        let is_overloaded = is_heartbeat
+            && follows_failure
+            && trial.index != state.current
+            && trial.started_at.elapsed() > timers::NODE_LEASE_TRIAL_MAX;
+        if is_outdated || is_suspect || is_overloaded {
             // A watch must not stay on a server that the client does not use.
             let left = CancellationToken::new();
             left.cancel();
@@ -408,10 +417,14 @@ impl Endpoints {
 
 impl State {
     fn route(&self, index: usize, access: Access) -> Route {
-        let trial = (index != self.current).then_some(Trial { index, list_version: self.list_version });
+        let trial = (index != self.current).then(|| self.trial(index));
         let (channel, history) =
             (self.servers[index].channel.clone(), Arc::clone(&self.servers[index].history));
         Route { channel, history, left: self.left.clone(), attempt: self.attempt, access, trial }
+    }
+
+    fn trial(&self, index: usize) -> Trial {
+        Trial { index, list_version: self.list_version, started_at: Instant::now() }
     }
 
     /// Selects the server for a heartbeat after a failed one.
@@ -423,8 +436,7 @@ impl State {
             // A single address may be a load balancer, so a new connection can reach another server.
             [Server { endpoint: Some(endpoint), .. }] if may_redial => {
                 self.moved_at = Some(Instant::now());
-                let trial = Some(Trial { index: 0, list_version: self.list_version });
-                Route { channel: dial(endpoint.clone()), trial, ..route }
+                Route { channel: dial(endpoint.clone()), trial: Some(self.trial(0)), ..route }
             }
             _ => route,
         }
@@ -641,6 +653,31 @@ mod tests {
         assert!(!(0..10).any(|_| call(&two, Access::Read, ".f")));
         tokio::time::advance(timers::SPORADIC_TRIAL_PAUSE).await;
         assert!((0..10).any(|_| call(&two, Access::Read, ".f")));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_heartbeat_trial_moves_a_node_only_from_a_sole_or_unlisted_address() {
+        let renew_slowly = async |endpoints: &Endpoints| {
+            let trial = endpoints.route(Access::Heartbeat);
+            tokio::time::advance(timers::NODE_LEASE_TRIAL_MAX * 2).await;
+            endpoints.record_response(trial);
+        };
+        for (servers, is_left) in [("fff", false), ("f", true)] {
+            let endpoints = on_first_of(servers.len());
+            let watch = endpoints.route(Access::Read);
+            tokio::time::advance(timers::REDIAL_PAUSE).await;
+            for failures in [1, timers::NODE_LEASE_FAILURES, 1] {
+                assert!(!(0..failures).any(|_| call(&endpoints, Access::Heartbeat, servers)));
+                renew_slowly(&endpoints).await;
+            }
+            assert_eq!(watch.left.is_cancelled(), is_left, "{servers}");
+        }
+
+        // This is how `replace` marks an unlisted server.
+        let three = on_first_of(3);
+        three.state.write().is_trial_due[Access::Heartbeat as usize] = true;
+        renew_slowly(&three).await;
+        assert_eq!(three.state.read().current, 1);
     }
 
     #[tokio::test(start_paused = true)]

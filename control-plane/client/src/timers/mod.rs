@@ -98,6 +98,9 @@ pub const PERSISTENT_FAILURES_MIN: u32 = 3;
 pub const NODE_LEASE_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of one renewal. The kubelet's 10 s would leave no time for [`NODE_LEASE_FAILURES`].
 pub const NODE_LEASE_TIMEOUT: Duration = Duration::from_secs(8);
+/// After a failed renewal, a node does not fail over to a server that takes longer than this. That server is
+/// overloaded too, and the restarted watches of thousands of nodes would sustain the overload.
+pub const NODE_LEASE_TRIAL_MAX: Duration = Duration::from_secs(2);
 /// Time from the start of a failed renewal to the next attempt. The maximum is the kubelet's.
 pub const NODE_LEASE_RETRY: Policy = retry::REQUEST.up_to(Duration::from_secs(7));
 /// Renewals that one failed server can cost a node: one on a healthy server during the election, one at the
