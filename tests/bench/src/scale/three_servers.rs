@@ -151,7 +151,7 @@ pub async fn run(options: Options) -> anyhow::Result<Results> {
 
 type Note<'a> = &'a mut dyn FnMut(Figure, f64);
 
-/// Runs all steps. Later steps run even after a failure, because a large cluster takes half an hour to build.
+/// Runs all steps. Later steps run even after a failure, because a large cluster takes over an hour to build.
 async fn measure(program: &Program, options: &Options, has_peer: bool, note: Note<'_>) -> anyhow::Result<()> {
     let load: Vec<_> = (1..=options.pods.div_ceil(REPLICAS)).map(deployment).collect();
     let (mut cluster, last_step) = prepare(program, options, &load).await?;
