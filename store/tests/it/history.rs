@@ -228,17 +228,22 @@ async fn time_lookups_work_on_every_member_across_leaders() {
     }
 }
 
-/// Waits until a time is recorded for `revision`, and returns it.
+/// Waits until a time is recorded for `revision`, and returns the earliest such time.
 async fn noted(handle: &Handle, revision: Revision) -> u64 {
     let until = tokio::time::Instant::now() + store_client::testing::DEADLINE;
     loop {
         // Query a time just before now, because a query for the current time succeeds even if no revision
         // timestamp has been recorded.
         let now = store::clock::now_unix_ms() - 1;
-        if let Ok(found) = handle.history().revision_at(now).await
+        // A revision can have two records: one from its batch, and one from the periodic task.
+        let mut earliest = None;
+        while let Ok(found) = handle.history().revision_at(earliest.map_or(now, |time| time - 1)).await
             && found.revision == revision.0
         {
-            return found.unix_ms;
+            earliest = Some(found.unix_ms);
+        }
+        if let Some(time) = earliest {
+            return time;
         }
         assert!(tokio::time::Instant::now() < until, "revision {} is not noted", revision.0);
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
