@@ -42,6 +42,10 @@ pub const ENGINE_BLOB_L0_TABLES_BEFORE_SLOWDOWN: i32 = 40;
 /// [`ENGINE_COMPACTION_BYTES_MAX`].
 pub const ENGINE_BLOB_L0_TABLES_BEFORE_STOP: i32 = 64;
 
+/// Maximum bytes of the next level that a blob file may overlap without being split. One flush deletes blobs of
+/// very different ages. If its file were moved down whole, applying it would rewrite every blob in between.
+pub const ENGINE_BLOB_OVERLAP_BYTES_MAX: u64 = 32 << 20;
+
 /// Maximum size of the level below level 0, which a level 0 compaction rewrites. With Kubernetes objects, level 0
 /// holds only a few megabytes after compression. RocksDB's default of 256 MiB would rewrite many times that.
 pub const ENGINE_BASE_LEVEL_BYTES: u64 = 16 << 20;

@@ -440,6 +440,30 @@ mod tests {
     }
 
     #[test]
+    fn deleting_two_blobs_does_not_rewrite_those_in_between() {
+        let directory = tempfile::tempdir().unwrap();
+        let engine = RocksEngine::open(directory.path()).unwrap();
+        let database = engine.database().unwrap();
+        let (db, family) = (&database.db, database.blob_family());
+        db.set_options_cf(family, &[("compression", "kNoCompression")]).unwrap();
+        let settled_tables = || {
+            database.flush().unwrap();
+            db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+            Vec::from_iter(db.live_files().unwrap().into_iter().map(|table| table.name))
+        };
+        let mut before = Vec::new();
+        for table in 0..32_u8 {
+            (0..=255).for_each(|blob| db.put_cf(family, [table, blob], [7; 16 << 10]).unwrap());
+            before = settled_tables();
+        }
+        db.delete_cf(family, [0, 0]).unwrap();
+        db.delete_cf(family, [24, 0]).unwrap();
+        let after = settled_tables();
+        let rewritten = before.iter().filter(|table| !after.contains(table)).count();
+        assert_eq!(rewritten, 2, "of {} tables", before.len());
+    }
+
+    #[test]
     fn non_blocking_calls_fail_instead_of_waiting_for_the_disk() {
         let directory = tempfile::tempdir().unwrap();
         let one = |key: &'static [u8]| {

@@ -52,6 +52,7 @@ pub(super) fn of_blobs(cache: &Cache) -> Result<Options, rocksdb::Error> {
     options.set_write_buffer_size(limits::ENGINE_BLOB_MEMTABLE_BYTES);
     options.set_level_zero_slowdown_writes_trigger(limits::ENGINE_BLOB_L0_TABLES_BEFORE_SLOWDOWN);
     options.set_level_zero_stop_writes_trigger(limits::ENGINE_BLOB_L0_TABLES_BEFORE_STOP);
+    options.set_max_compaction_bytes(limits::ENGINE_BLOB_OVERLAP_BYTES_MAX);
     let mut table = table_options(cache);
     // Partition the index, so that a point lookup need not load an SST file's entire index.
     table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
