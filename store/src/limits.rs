@@ -42,8 +42,9 @@ pub const ENGINE_BLOB_L0_TABLES_BEFORE_SLOWDOWN: i32 = 40;
 /// [`ENGINE_COMPACTION_BYTES_MAX`].
 pub const ENGINE_BLOB_L0_TABLES_BEFORE_STOP: i32 = 64;
 
-/// Maximum bytes of the next level that a blob file may overlap without being split. One flush deletes blobs of
-/// very different ages. If its file were moved down whole, applying it would rewrite every blob in between.
+/// Maximum size of a blob file plus the files that it overlaps in the next level. Beyond it, the file is split
+/// instead of moved. One flush deletes blobs of very different ages, so applying its file whole would rewrite
+/// every blob in between. This is twice the memtable, so that a flush of incompressible blobs is still moved.
 pub const ENGINE_BLOB_OVERLAP_BYTES_MAX: u64 = 32 << 20;
 
 /// Maximum size of the level below level 0, which a level 0 compaction rewrites. With Kubernetes objects, level 0
@@ -63,8 +64,8 @@ pub const ENGINE_TOMBSTONE_RATIO: f64 = 0.75;
 pub const GC_BYTES_PER_FLUSH: u64 = 24 << 20;
 
 /// Approximate maximum temporary disk space that a RocksDB compaction needs. A level 0 compaction rewrites
-/// the output of several flushes plus the next level. Compactions of deeper levels are limited to half of
-/// this value.
+/// the output of several flushes plus the next level. Compactions of deeper levels are limited to at most
+/// half of this value.
 pub const ENGINE_COMPACTION_BYTES_MAX: u64 = 1 << 30;
 
 /// Minimum free disk space for a flush. Covers the key and blob memtables, because a flush that runs out of

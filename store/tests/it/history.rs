@@ -235,15 +235,15 @@ async fn noted(handle: &Handle, revision: Revision) -> u64 {
         // Query a time just before now, because a query for the current time succeeds even if no revision
         // timestamp has been recorded.
         let now = store::clock::now_unix_ms() - 1;
-        // A revision can have two records: one from its batch, and one from the periodic task.
-        let mut earliest = None;
-        while let Ok(found) = handle.history().revision_at(earliest.map_or(now, |time| time - 1)).await
+        if let Ok(found) = handle.history().revision_at(now).await
             && found.revision == revision.0
         {
-            earliest = Some(found.unix_ms);
-        }
-        if let Some(time) = earliest {
-            return time;
+            // A revision can have two records: one from its batch, and one from the periodic task.
+            match handle.history().revision_at(found.unix_ms - 1).await {
+                Ok(earlier) if earlier.revision == revision.0 => return earlier.unix_ms,
+                Ok(_) | Err(Error::Before { .. }) => return found.unix_ms,
+                Err(_) => {}
+            }
         }
         assert!(tokio::time::Instant::now() < until, "revision {} is not noted", revision.0);
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
