@@ -22,7 +22,7 @@ pub(super) fn path(benchmark: &str) -> String {
 }
 
 pub(super) fn draw(metrics: &[Metric]) -> Result<String, fmt::Error> {
-    let bars: Vec<_> = metrics.iter().filter_map(|metric| Some((&metric.what, metric.ratio()?))).collect();
+    let bars: Vec<_> = metrics.iter().filter_map(|metric| Some((metric, metric.ratio()?))).collect();
     let end = bars.iter().map(|(_, ratio)| ratio.max).fold(1.0, f64::max).min(RATIO_MAX);
     let x = |ratio: f64| (ORIGIN_PX + PLOT_PX * ratio.clamp(0.0, end) / end).round();
     let (mut svg, height) = (String::new(), ROW_PX * (bars.len() + 2));
@@ -34,8 +34,10 @@ pub(super) fn draw(metrics: &[Metric]) -> Result<String, fmt::Error> {
     writeln!(svg, r#"<style>{STYLE}</style><rect class="background" width="100%" height="100%" rx="6"/>"#)?;
     writeln!(svg, r#"<g font-weight="bold"><text x="{peer}" y="20" text-anchor="middle">Peer = 1</text>"#)?;
     writeln!(svg, r#"<text x="{labels}" y="20" text-anchor="end">Kontiki (shorter is better)</text></g>"#)?;
-    for (row, (what, Spread { median, min, max, .. })) in bars.into_iter().enumerate() {
-        let what = what.replace('&', "&amp;").replace('<', "&lt;");
+    for (row, (metric, Spread { median, min, max, .. })) in bars.into_iter().enumerate() {
+        // Otherwise a short bar would read as a low rate.
+        let remark = if metric.higher_is_better { " (inverse rate)" } else { "" };
+        let what = metric.what.replace('&', "&amp;").replace('<', "&lt;") + remark;
         let (class, width) = (if median > 1.0 { "behind" } else { "ahead" }, x(median) - ORIGIN_PX);
         write!(svg, r#"<g transform="translate(0 {})">"#, ROW_PX * (row + 2))?;
         write!(svg, r#"<text x="{labels}" y="4" text-anchor="end">{what}</text>"#)?;

@@ -2,7 +2,7 @@
 
 use super::{
     Run, Runs, Subject, TEMPLATE, chart,
-    template::{self, Benchmark, HEADING, fill},
+    template::{self, Benchmark, HEADING, fill, group_thousands},
 };
 use crate::{
     machine::LOAD_MAX,
@@ -52,7 +52,7 @@ fn losses(template: &str, runs: &Runs) -> String {
         false => format!("In these rows, the peer was ahead in at least one round:\n\n{COMPARISON}{rows}"),
     };
     if !uncompared.is_empty() {
-        text += &format!("\nNot compared, or only in part: {}.", uncompared.join("; "));
+        text += &format!("\nThese sections have no peer for some or all rows: {}.", uncompared.join("; "));
     }
     text
 }
@@ -90,6 +90,8 @@ fn comparison(label: &str, metric: &Metric) -> String {
 
 /// Formats Kontiki's median and the peer's, with their unit.
 pub(super) fn medians(metric: &Metric) -> [String; 2] {
-    let format = |spread: Spread| format!("{} {}", number(spread.median), metric.unit).trim_end().to_owned();
+    let format = |spread: Spread| {
+        format!("{} {}", group_thousands(&number(spread.median)), metric.unit).trim_end().to_owned()
+    };
     metric.sides().map(|side| side.map_or("-".to_owned(), format))
 }

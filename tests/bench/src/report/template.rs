@@ -36,7 +36,17 @@ impl<'a> Benchmark<'a> {
         let options = self.command.split(' ').filter_map(|word| word.strip_prefix("--")?.split_once('='));
         let section = fill(section, &format!("bench {}", self.command), results);
         let section = fill(&section, &format!("bench {}: {}", self.name, self.command), results);
-        options.fold(section, |section, (name, value)| fill(&section, name, value))
+        options.fold(section, |section, (name, value)| fill(&section, name, &group_thousands(value)))
+    }
+}
+
+/// Inserts commas into a whole number. Returns any other text unchanged.
+pub(super) fn group_thousands(text: &str) -> String {
+    match text.parse::<u64>() {
+        Ok(number @ 1000..) => {
+            format!("{},{:03}", group_thousands(&(number / 1000).to_string()), number % 1000)
+        }
+        _ => text.to_owned(),
     }
 }
 

@@ -37,9 +37,20 @@ fn every_lost_round_is_listed() {
         "| Store: slow | 5.00 /s | 10.0 /s | 2.00 | 2.00–2.00 (2 of 3 rounds) |",
     ];
     assert_eq!(losses, expected);
-    assert!(files[PAGE].contains("Not compared, or only in part: API."));
+    assert!(files[PAGE].contains("These sections have no peer for some or all rows: API."));
     assert!(files[PAGE].contains("\n5 keys\n") && files[PAGE].ends_with("## API\nNot measured\n"));
-    assert_eq!(files["docs/images/performance-store.svg"].matches(r#"class="behind""#).count(), 1);
+    let chart = &files["docs/images/performance-store.svg"];
+    assert_eq!(chart.matches(r#"class="behind""#).count(), 1);
+    assert!(chart.contains(">cheap<") && chart.contains(">fast (inverse rate)<"));
+}
+
+#[test]
+fn only_whole_numbers_are_grouped() {
+    for (text, grouped) in
+        [("999", "999"), ("1000", "1,000"), ("12003040", "12,003,040"), ("0.1234", "0.1234")]
+    {
+        assert_eq!(template::group_thousands(text), grouped);
+    }
 }
 
 #[tokio::test]
