@@ -42,6 +42,29 @@ fn every_benchmark_has_help() {
 }
 
 #[test]
+fn three_servers_reject_a_run_that_cannot_succeed() {
+    for (arguments, error) in [
+        ("--nodes=1 --pods=91", "must not exceed 90"),
+        ("--nodes=3 --steps=2 --pods=300", "must not exceed 180"),
+        ("--pods=0 --churn=10", "--churn must not exceed --pods"),
+        ("--rounds=0", "invalid value"),
+        ("--idle-seconds=0", "invalid value"),
+        ("--upstream --peer=/missing", "the peer /missing is incomplete"),
+        ("--upstream", "--upstream requires"),
+    ] {
+        let mut command = bench();
+        // A run that is wrongly accepted fails at once, because this binary is no server.
+        command.arg("three-servers").args(arguments.split(' ')).env("KONTIKI", "/bin/false");
+        for variable in ["PATH", "KONTIKI_PEERS", "KUBE_APISERVER"] {
+            command.env_remove(variable);
+        }
+        let output = command.output().unwrap();
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && text.contains(error), "{arguments}: {text}");
+    }
+}
+
+#[test]
 fn a_store_is_benchmarked_and_cleaned_up() {
     let dir = tempfile::tempdir().unwrap();
     let only = "put-cpu,syncs,reads,txn,in-process,events,watchers,full-range,replication";

@@ -33,13 +33,13 @@ use crate::{
 #[derive(Args)]
 pub struct Options {
     /// Number of rounds, alternating between Kontiki and the peer
-    #[arg(long, default_value = "3", default_value_if("quick", "true", "1"))]
-    rounds: usize,
+    #[arg(long, default_value = "3", default_value_if("quick", "true", "1"), value_parser = value_parser!(u16).range(1..))]
+    rounds: u16,
     /// Number of simulated nodes
     #[arg(long, default_value = "200", default_value_if("quick", "true", "10"), value_parser = value_parser!(u16).range(1..=8000))]
     nodes: u16,
-    /// Number of pods, rounded up to Deployments of ten. With 0, only the idle cluster and the failover are
-    /// measured
+    /// Number of pods, rounded up to Deployments of ten. A node holds about 100. With 0, only the idle
+    /// cluster and the failover are measured
     #[arg(long, default_value = "3000", default_value_if("quick", "true", "10"))]
     pods: usize,
     /// Add the nodes and pods in this many equal steps, and measure the cost of pods in the last. This saves
@@ -51,13 +51,13 @@ pub struct Options {
     churn: usize,
     /// Seconds to wait before and after the load, and to measure the idle cluster for. Some background work
     /// runs only once a minute
-    #[arg(long, default_value = "60", default_value_if("quick", "true", "1"))]
+    #[arg(long, default_value = "60", default_value_if("quick", "true", "1"), value_parser = value_parser!(u64).range(1..))]
     idle_seconds: u64,
     /// Path of the k3s binary, which needs root [default: k3s on PATH]
     #[arg(long, env = "K3S")]
     k3s: Option<PathBuf>,
-    /// Compare with upstream Kubernetes even if k3s is installed
-    #[arg(long)]
+    /// Compare with upstream Kubernetes even if k3s is installed, and fail if it is missing
+    #[arg(long, conflicts_with = "no_peer")]
     upstream: bool,
     #[command(flatten)]
     peer: PeerOptions,
@@ -66,7 +66,35 @@ pub struct Options {
     quick: bool,
 }
 
+impl Options {
+    fn validate(&self) -> anyhow::Result<()> {
+        ensure!(self.steps <= self.nodes, "each step needs at least one node");
+        ensure!(self.churn <= self.pods, "--churn must not exceed --pods");
+        // The warm-up and the failover each add a Deployment. Of equal steps, the first has the fewest nodes.
+        let room = usize::from(self.nodes / self.steps * self.steps) * NODE_PODS_MAX;
+        let pods_max = room - 2 * REPLICAS * usize::from(self.steps);
+        ensure!(self.pods <= pods_max, "--pods must not exceed {pods_max} with these nodes and steps");
+        Ok(())
+    }
+
+    /// Returns the rows of the table. Idle usage has goals only without pods, and they depend on the nodes.
+    fn rows(&self) -> impl Iterator<Item = Row<Figure>> {
+        let idle_goals = match (self.pods, self.nodes) {
+            (0, ..=3) => [30.0, 300.0].map(OwnAtMost),
+            (0, ..=1000) => [60.0, 3000.0].map(OwnAtMost),
+            _ => [Goal::None; 2],
+        };
+        ROWS.into_iter().map(move |row| match row.figure {
+            Figure::IdleCpu => Row { goal: idle_goals[0], ..row },
+            Figure::IdleWrites => Row { goal: idle_goals[1], ..row },
+            _ => row,
+        })
+    }
+}
+
 const SERVERS: usize = 3;
+/// The default capacity of a simulated node.
+const NODE_PODS_MAX: usize = 110;
 const REPLICAS: usize = 10;
 const NAMESPACE: &str = "load";
 /// Number of nodes with their own watches of all Services and EndpointSlices.
@@ -118,7 +146,7 @@ const ROWS: [Row<Figure>; 14] = [
 
 /// Runs the benchmark. If it fails, it still prints what it has measured.
 pub async fn run(options: Options) -> anyhow::Result<Results> {
-    ensure!(options.steps <= options.nodes, "each step needs at least one node");
+    options.validate()?;
     let kontiki = harness::kontiki()?;
     machine::print_environment("three-servers", &kontiki, false)?;
     kontiki::program::raise_file_limit();
@@ -127,9 +155,10 @@ pub async fn run(options: Options) -> anyhow::Result<Results> {
         Some(path) if !options.upstream && !options.peer.no_peer => programs.push(Program::K3s { path }),
         _ => programs.extend(options.peer.locate(true)?),
     }
+    ensure!(!options.upstream || programs.len() > 1, "--upstream requires upstream Kubernetes and etcd");
     let (peer, mut figures) = (programs.get(1).map(Program::describe).transpose()?, Figures::default());
     let rounds = async {
-        for round in 0..options.rounds {
+        for round in 0..usize::from(options.rounds) {
             for at in (0..programs.len()).map(|turn| (turn + round) % programs.len()) {
                 let (name, begin) = (programs[at].describe()?, Instant::now());
                 let note = &mut |figure, value| {
@@ -145,7 +174,7 @@ pub async fn run(options: Options) -> anyhow::Result<Results> {
         anyhow::Ok(())
     };
     let outcome = rounds.await;
-    let results = figures.publish(peer, &ROWS);
+    let results = figures.publish(peer, &Vec::from_iter(options.rows()));
     outcome.map(|()| results)
 }
 
@@ -168,7 +197,7 @@ async fn measure(program: &Program, options: &Options, has_peer: bool, note: Not
         outcomes.push(bytes.map(|bytes| note(Figure::Backup, bytes as f64 / 1e6)));
     }
     if options.churn > 0 {
-        let updated = &load[..options.churn.div_ceil(REPLICAS).min(load.len())];
+        let updated = &load[..options.churn.div_ceil(REPLICAS)];
         outcomes.push(churn(&cluster, updated, idle_period, note).await);
     }
     let failover = timeout(CONVERGE_MAX, fail_over(&mut cluster, note));

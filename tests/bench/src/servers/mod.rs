@@ -69,14 +69,23 @@ pub(crate) struct PeerOptions {
 }
 
 impl PeerOptions {
-    /// Locates the binaries and prints their versions.
+    /// Locates the binaries and prints their versions. A missing peer is an error only if its path was given.
     pub(crate) fn locate(&self, with_plugins: bool) -> anyhow::Result<Option<Program>> {
+        if self.no_peer {
+            return Ok(None);
+        }
         let plugins = if with_plugins { &upstream::PLUGINS[..] } else { &[] };
         let path = self.peer.clone().or_else(|| harness::program("kube-apiserver"));
         let path = path.filter(|path| plugins.iter().all(|name| path.with_file_name(name).is_file()));
         let etcd = self.peer_store.clone().or_else(|| harness::program("etcd"));
-        let Some((path, etcd)) = path.zip(etcd).filter(|_| !self.no_peer) else {
+        let Some((path, etcd)) = path.zip(etcd) else {
             let required = [&["etcd", "kube-apiserver"], plugins].concat().join(", ");
+            if let Some(path) = &self.peer {
+                anyhow::bail!(
+                    "the peer {} is incomplete: install {required}, or pass --no-peer",
+                    path.display()
+                );
+            }
             println!("peer: absent (requires {required} on PATH), so there are no ratios\n");
             return Ok(None);
         };

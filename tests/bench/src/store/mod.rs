@@ -141,6 +141,7 @@ pub async fn run(options: Options) -> anyhow::Result<Results> {
     let mut programs = vec![Program::kontiki(kontiki)];
     match options.peer.clone().or_else(|| harness::program("etcd")).filter(|_| !options.no_peer) {
         Some(etcd) => programs.push(Program::etcd(etcd)?),
+        None if options.no_peer => {}
         None => println!("peer: absent (no etcd on PATH nor in the variable ETCD), so there are no ratios\n"),
     }
     if pinned {
