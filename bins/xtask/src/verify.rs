@@ -134,10 +134,12 @@ fn features(_: &mut Summary) -> anyhow::Result<bool> {
         Ok(lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect::<BTreeSet<_>>())
     };
     let workspace = resolve(WORKSPACE)?;
-    for package in ["apiserver", "cli", "controllers", "node-agent", "registry", "scheduler", "store"] {
-        let alone = resolve(&format!("--package kontiki-{package}"))?;
+    let product = ["apiserver", "cli", "controllers", "node-agent", "registry", "scheduler", "store"];
+    // `cargo xtask bench` builds its package together with the product, and then runs it alone.
+    for package in product.map(|name| format!("kontiki-{name}")).into_iter().chain(["bench".to_owned()]) {
+        let alone = resolve(&format!("--package {package}"))?;
         let different: Vec<_> = alone.difference(&workspace).collect();
-        ensure!(different.is_empty(), "kontiki-{package} lacks features of the workspace in {different:#?}");
+        ensure!(different.is_empty(), "{package} lacks features of the workspace in {different:#?}");
     }
     Ok(true)
 }
