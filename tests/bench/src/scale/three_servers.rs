@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use clap::{Args, value_parser};
 use futures::{StreamExt as _, stream};
 use harness::process::Process;
+use node_sim::node_agent::limits::PODS_MAX;
 use tokio::time::{interval_at, sleep, timeout};
 
 use super::{
@@ -71,7 +72,7 @@ impl Options {
         ensure!(self.steps <= self.nodes, "each step needs at least one node");
         ensure!(self.churn <= self.pods, "--churn must not exceed --pods");
         // The warm-up and the failover each add a Deployment. Of equal steps, the first has the fewest nodes.
-        let room = usize::from(self.nodes / self.steps * self.steps) * NODE_PODS_MAX;
+        let room = usize::from(self.nodes / self.steps * self.steps) * PODS_MAX as usize;
         let pods_max = room - 2 * REPLICAS * usize::from(self.steps);
         ensure!(self.pods <= pods_max, "--pods must not exceed {pods_max} with these nodes and steps");
         Ok(())
@@ -93,8 +94,6 @@ impl Options {
 }
 
 const SERVERS: usize = 3;
-/// The default capacity of a simulated node.
-const NODE_PODS_MAX: usize = 110;
 const REPLICAS: usize = 10;
 const NAMESPACE: &str = "load";
 /// Number of nodes with their own watches of all Services and EndpointSlices.
